@@ -13,7 +13,7 @@ pub use crate::{
     files::{FilePath, Handle, Links, Place, Removal, Target, View, is_outage},
     layout::restore_evidence::RestoreEvidence,
     ops::{
-        Changes,
+        Changes, SETGID, SETUID, STICKY,
         lookup::{add_reference, cache_limit, expecting},
         sync::is_saved,
         xattr::is_supported_xattr,
@@ -34,20 +34,21 @@ pub const WRITE_BACK: &str = "system.plumeria.write_back";
 /// Reading this attribute acknowledges the loss that [`WRITE_BACK`] has returned. It never waits.
 pub const ACKNOWLEDGE_LOSS: &str = "system.plumeria.acknowledge_loss";
 
-/// How a mount serves read-only descriptors. The page cache is safe only for the readers that its
-/// daemon can inspect; the others are *hidden*.
+/// How a mount serves the readers that its daemon cannot inspect. Those are *hidden*.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ReadPath {
     /// No reader is hidden.
     #[default]
     Cached,
-    /// All bypass the page cache.
+    /// All read-only descriptors bypass the page cache.
     Direct,
-    /// Hidden readers bypass the page cache.
+    /// Those of hidden readers bypass the page cache.
     DirectIfHidden,
     /// Hidden readers use the page cache, because the kernel could not map their files otherwise.
     CachedEvenIfHidden,
+    /// The daemon cannot open the files of hidden readers, which it must do after a truncation.
+    Unreachable,
 }
 
 impl ReadPath {
@@ -62,7 +63,12 @@ impl ReadPath {
                  slower; a daemon of root in the host's PID namespace can inspect all",
             ),
             Self::CachedEvenIfHidden => Some(
-                "programs that the daemon cannot inspect can read zeros from a file that was just truncated",
+                "for programs that the daemon cannot inspect, it opens truncated files itself to \
+                 correct the page cache",
+            ),
+            Self::Unreachable => Some(
+                "the daemon has no path to its mount, so programs that it cannot inspect can read \
+                 zeros from a file that was just truncated",
             ),
         }
     }
@@ -70,9 +76,8 @@ impl ReadPath {
     /// How to make it safe, if it is not.
     #[must_use]
     pub fn remedy(self) -> Option<&'static str> {
-        (self == Self::CachedEvenIfHidden).then_some(
-            "run the daemon as root in the host's PID namespace, use Linux 6.6, or mount with -o direct_read",
-        )
+        (self == Self::Unreachable)
+            .then_some("unmount what covers the daemon's mount point, or mount the volume again")
     }
 }
 

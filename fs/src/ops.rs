@@ -61,9 +61,11 @@ impl std::ops::Deref for Changes<'_> {
 /// The bits of a mode other than the file type.
 const PERMISSIONS: u32 = 0o7777;
 /// The setuid bit.
-const SETUID: u32 = 0o4000;
+pub const SETUID: u32 = 0o4000;
 /// The setgid bit.
-const SETGID: u32 = 0o2000;
+pub const SETGID: u32 = 0o2000;
+/// The sticky bit.
+pub const STICKY: u32 = 0o1000;
 
 const fn wall(stamp: Timestamp) -> Wall {
     Wall { seconds: stamp.seconds, nanos: stamp.nanos }

@@ -4,7 +4,10 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{Attributes, Caller, Error, Fs, InodeNo, ops::acl};
+use crate::{
+    Attributes, Caller, Error, Fs, InodeNo,
+    ops::{STICKY, acl},
+};
 
 /// The permission to read, as in a file mode.
 pub const READ: u32 = 4;
@@ -17,8 +20,6 @@ pub const SEARCH: u32 = 1;
 pub const ACCESS_ACL: &[u8] = acl::ACCESS;
 /// The extended attribute that holds a directory's default ACL.
 pub const DEFAULT_ACL: &[u8] = acl::DEFAULT;
-
-const STICKY: u32 = 0o1000;
 
 /// Entry tags in the Linux POSIX ACL encoding.
 const USER: u16 = 0x02;

@@ -4,6 +4,7 @@ use std::{ffi::OsStr, path, process::Command};
 
 use crate::{
     harness::{Cluster, describe},
+    shell::Background,
     timers,
 };
 
@@ -27,6 +28,16 @@ pub(crate) fn mounted_twice() -> Cluster {
     cluster.start(&[]);
     cluster.mount_second();
     cluster
+}
+
+/// Runs a case on `mnt` and `mnt2`, whose daemon is in a container. A third argument is the id of that
+/// daemon's parent.
+pub(crate) fn run_case_as_hidden_caller(name: &str, case: &str, is_privileged: bool) {
+    let cluster = Cluster::new();
+    cluster.start(&[]);
+    let daemon = Background::mount_in_container(&cluster, is_privileged);
+    run_case(name, case, &[cluster.text("mnt"), cluster.text("mnt2"), daemon.pid().to_string()]);
+    daemon.unmount(&cluster);
 }
 
 /// Defines one test for each named case of a script. Each runs on two mounts of a new cluster.

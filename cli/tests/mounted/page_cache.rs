@@ -13,8 +13,8 @@ use rustix::fs::{Mode, OFlags};
 
 use crate::{
     harness::{Cluster, kernel_is_at_least},
-    linux_calls::mounted_twice,
-    shell::{Background, sh, shell},
+    linux_calls::{mounted_twice, run_case_as_hidden_caller},
+    shell::{Background, sh, shell, wait_until},
     timers::DEADLINE,
 };
 
@@ -171,15 +171,32 @@ fn readers_bypass_the_cache_if_hidden_or_on_request() {
     assert!(!caches_old_files(&cluster));
     assert!(doctor().contains("mnt2: reads bypass the page cache, because of the option"));
     sh(&cluster, "$P umount mnt2");
-    let _daemon = Background::mount_in_pid_namespace(&cluster);
+    let daemon = Background::mount_in_container(&cluster, true);
     assert_eq!(caches_old_files(&cluster), !maps_direct_files());
     let notice = if maps_direct_files() {
         "mnt2: reads bypass the page cache for"
     } else {
-        "can read zeros"
+        "it opens truncated files itself"
     };
     assert!(doctor().contains(notice), "{}", doctor());
-    sh(&cluster, "$P umount mnt2");
+    sh(
+        &cluster,
+        "mkdir bound; mount --make-private mnt2; mount --bind mnt2 bound; mount -t tmpfs cover mnt2",
+    );
+    let warns = || doctor().contains("unmount what covers");
+    wait_until("the warning", warns);
+    sh(&cluster, "umount mnt2");
+    wait_until("the end of the warning", || !warns());
+    sh(&cluster, "umount bound");
+    daemon.unmount(&cluster);
+}
+
+#[test]
+fn hidden_readers_of_a_truncated_file_get_no_zeros() {
+    for is_privileged in [false, true] {
+        let case = "short_reads_after_a_truncation_return_no_zeros";
+        run_case_as_hidden_caller("page_cache", case, is_privileged);
+    }
 }
 
 fn maps_direct_files() -> bool {

@@ -72,14 +72,22 @@ impl Background {
         holder
     }
 
-    /// Mounts `mnt2` with a daemon that can see no other process.
-    pub(crate) fn mount_in_pid_namespace(cluster: &Cluster) -> Self {
-        let daemon = Self::start(
-            cluster,
-            "exec unshare -pf --kill-child $P mount data mnt2 -o nofuseblk 2> daemon.log",
-        );
+    /// Mounts `mnt2` with a daemon that can see no other process. That of an unprivileged container
+    /// cannot open file handles either.
+    pub(crate) fn mount_in_container(cluster: &Cluster, is_privileged: bool) -> Self {
+        let limit = if is_privileged { "" } else { "setpriv --bounding-set -dac_read_search" };
+        let mount = "$P mount data mnt2 -o nofuseblk 2> daemon.log";
+        let daemon =
+            Self::start(cluster, &format!("exec unshare -pf --kill-child {limit} {mount}"));
         sh(cluster, "await grep -q 'cannot inspect' daemon.log");
         daemon
+    }
+
+    /// Unmounts `mnt2`, and lets its daemon end the session.
+    pub(crate) fn unmount(mut self, cluster: &Cluster) {
+        // The daemon may still have a file open itself.
+        sh(cluster, "await $P umount mnt2");
+        assert!(self.succeeds());
     }
 
     pub(crate) fn pid(&self) -> u32 {

@@ -19,6 +19,9 @@ pub struct MountState {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read_path: Option<fs::internal::ReadPath>,
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_capabilities: Vec<String>,
 }
 
 /// Whether a mount serves calls.
@@ -86,6 +89,15 @@ impl Condition {
 }
 
 impl MountState {
+    /// The risk of [`Self::missing_capabilities`], and its remedy.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn capability_warning(missing: &[String]) -> Option<(&'static str, String)> {
+        let risk = "the daemon lacks capabilities, so programs that it cannot inspect can read zeros \
+                    from a file that was just truncated, or win a race with another mount's chown";
+        (!missing.is_empty()).then(|| (risk, format!("give the daemon {}", missing.join(" and "))))
+    }
+
     pub(crate) fn collect_metrics(&self, into: &mut Snapshot) {
         for (state, is_current) in [
             ("serving", self.condition == Condition::Serving),

@@ -1,29 +1,35 @@
-//! Reads and refreshes the kernel's cached size of a file, through a caller's descriptor in `/proc`.
+//! Reads and refreshes the kernel's cached size of a file, through a descriptor in `/proc`.
 //!
-//! No notification reports that size or lowers it, but `statx` does both. Only the path is kept: a
-//! descriptor of the daemon's own mount would keep that mount busy.
+//! No notification reports that size or lowers it, but `statx` does both. Of a caller's descriptor
+//! only the path is kept, so that the mount does not stay busy.
 
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, CWD, Statx, StatxFlags, statx};
 
-use crate::{Ino, Process, mount_table::MINOR_BITS};
+use crate::{Ino, Process, mount_table::MINOR_BITS, walker::OwnThread};
 
-/// A file of this mount that another process has open. All methods may block.
+/// An open file of this mount. All methods may block.
 #[derive(Clone, Debug)]
 pub struct Descriptor {
     path: PathBuf,
     connection: u32,
     ino: Ino,
+    /// Keeps `path` valid, if the daemon has opened the file itself.
+    _owner: Option<OwnThread>,
 }
 
 impl Descriptor {
+    pub(crate) fn own(path: PathBuf, connection: u32, ino: Ino, owner: OwnThread) -> Self {
+        Self { path, connection, ino, _owner: Some(owner) }
+    }
+
     /// Finds the descriptor by which `process` has `ino` open on the FUSE connection `connection`.
     /// `None` if it has none, or cannot be inspected.
     #[must_use]
     pub fn find(process: Process, connection: u32, ino: Ino) -> Option<Self> {
         let mut descriptors =
-            process.task()?.descriptors()?.map(|path| Self { path, connection, ino });
+            process.task()?.descriptors()?.map(|path| Self { path, connection, ino, _owner: None });
         descriptors.find(|descriptor| descriptor.cached_size().is_some())
     }
 

@@ -90,9 +90,10 @@ pub mod internal {
         process::{
             can_inspect, can_inspect_all,
             credentials::{Capability, Credentials},
+            has_own_thread_ids,
         },
         session::walkers,
-        walker::{WalkedDirectory, Walker, Walkers, thread_of},
+        walker::{OwnCall, Route, WalkedInode, Walker, Walkers, thread_of},
     };
 }
 

@@ -44,7 +44,8 @@ pub(crate) fn ignore_thread_ids() {
 }
 
 /// Whether requests name their callers as this process does.
-pub(crate) fn has_own_thread_ids() -> bool {
+#[must_use]
+pub fn has_own_thread_ids() -> bool {
     !HAS_FOREIGN_IDS.load(Ordering::Relaxed)
 }
 
@@ -59,7 +60,8 @@ pub fn can_inspect_all() -> bool {
 /// Whether this process can inspect the open files of `process`.
 #[must_use]
 pub fn can_inspect(process: Process) -> bool {
-    /// Saves the question for a thread that opens one file after another.
+    /// Saves the question for a thread that opens one file after another. If the answer has changed
+    /// since, the daemon still reaches the thread's files through descriptors of its own.
     static LAST_VISIBLE: AtomicU32 = AtomicU32::new(u32::MAX);
     let is_visible = LAST_VISIBLE.load(Ordering::Relaxed) == process.thread
         || process.task().is_some_and(|task| task.link("ns/pid").is_some());

@@ -1,31 +1,59 @@
-//! Threads that look up names in the daemon's own mount.
+//! Threads that make system calls on the daemon's own mount.
 //!
-//! A lookup is the only way to make the kernel check one cached name without the lock of its
-//! directory (`docs/internals/kernel-caches.md#names`). The file system recognizes such a thread's
-//! requests, and decides what the lookup does.
+//! Only a call makes the kernel check a cached name without the lock of its directory, lower a size,
+//! or take an owner for certain (`docs/internals/kernel-caches.md#the-daemons-own-calls`). The file
+//! system recognizes the requests of such a call, and decides what it does.
+
+mod opener;
+mod own_thread;
 
 use std::{
     ffi::OsStr,
     io,
-    os::{
-        fd::{AsFd, AsRawFd as _, FromRawFd as _, OwnedFd},
-        unix::ffi::OsStrExt as _,
-    },
+    os::unix::ffi::OsStrExt as _,
     path::PathBuf,
     sync::{Arc, Weak, mpsc},
+    time::Duration,
 };
 
 use rustix::{
-    fs::{AtFlags, Mode, OFlags, ResolveFlags, StatxFlags, open, openat, openat2, statx},
+    fs::{AtFlags, Mode, OFlags, Timespec, Timestamps, UTIME_OMIT, openat, utimensat},
     io::Errno,
 };
 use tokio::sync::oneshot;
-use world::{World, internal::procfs::Task};
+use world::{Wall, World, internal::procfs::Task};
 
-use crate::{Ino, Process, own_mount::OwnMount, process, root::Root};
+use self::opener::Opener;
+pub use self::opener::{Route, WalkedInode};
+pub(crate) use self::own_thread::OwnThread;
+use crate::{Descriptor, Process, own_mount::OwnMount, process, root::Root};
 
-/// `FILEID_INO64_GEN`, the type of FUSE's file handles.
-const HANDLE_TYPE: i32 = 0x81;
+/// A thread waits for a lock of the kernel if it is blocked at this many checks in a row.
+const BLOCKED_CHECKS: u32 = 3;
+
+type Job = Box<dyn FnOnce(&Relay) + Send>;
+
+/// Passes jobs to the thread that makes the calls, and their results back to async tasks.
+struct Relay {
+    own: Arc<OwnMount>,
+    thread: OwnThread,
+}
+
+impl Relay {
+    fn mount_point(&self) -> io::Result<PathBuf> {
+        Ok(self.own.visible_path().map_err(io::Error::other)?.ok_or(Errno::NOENT)?)
+    }
+
+    /// Opens `inode` until the thread ends.
+    fn keep_open(&self, inode: WalkedInode) -> io::Result<Descriptor> {
+        let (mount_point, thread) = (self.mount_point()?, self.thread.clone());
+        self.thread.call(move |opener| {
+            let (opened, path) = opener.open(&mount_point, &inode)?;
+            opener.kept = Some(opened);
+            Ok(Descriptor::own(path, opener.connection, inode.ino, thread))
+        })
+    }
+}
 
 /// Starts the walkers of one mount.
 pub struct Walkers {
@@ -35,100 +63,160 @@ pub struct Walkers {
     may_open_handles: bool,
 }
 
-/// A directory that the kernel references.
-#[derive(Clone)]
-pub struct WalkedDirectory {
-    /// Its number.
-    pub ino: Ino,
-    /// The generation in the kernel's inode.
-    pub generation: u64,
-    /// Its probable path below the mount point, for a daemon that may not open file handles.
-    pub path: Option<PathBuf>,
-}
-
-enum Job {
-    Open(WalkedDirectory),
-    LookUp(Box<[u8]>),
-}
-
 /// One thread. It ends when this is dropped and its last call has returned.
 pub struct Walker {
+    world: World,
     thread: u32,
     task: Task,
-    jobs: mpsc::SyncSender<(Job, oneshot::Sender<io::Result<()>>)>,
+    jobs: mpsc::Sender<Job>,
+}
+
+/// A call of a walker. It goes on if this is dropped.
+#[must_use]
+pub struct OwnCall<T> {
+    world: World,
+    task: Task,
+    result: oneshot::Receiver<io::Result<T>>,
 }
 
 impl Walkers {
     pub(crate) fn new(world: &World, own: &Arc<OwnMount>, root: Root) -> Self {
-        // procfs has no file handles, so a caller with the privilege gets `ESTALE`.
-        let probe =
-            open(Task::own().directory(), OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())
-                .map_err(io::Error::from)
-                .and_then(|proc| open_handle(proc, Ino::ROOT, 0));
-        let may_open_handles = probe.is_err_and(|it| it.raw_os_error() == Some(libc::ESTALE));
+        let may_open_handles = opener::may_open_handles();
         Self { world: world.clone(), own: Arc::downgrade(own), root, may_open_handles }
     }
 
-    /// Whether a walker can open every directory now.
+    /// Whether a path leads to the mount now.
     #[must_use]
-    pub fn reach_everything(&self) -> bool {
-        self.may_open_handles
-            && process::has_own_thread_ids()
-            && self.own.upgrade().is_some_and(|own| own.is_visible())
+    pub fn reach_mount(&self) -> bool {
+        self.own.upgrade().is_some_and(|own| own.is_visible())
     }
 
-    /// Starts a thread. `None` if its requests could not be recognized.
+    /// Whether a walker can open every directory now, and its requests can be recognized.
+    #[must_use]
+    pub fn reach_everything(&self) -> bool {
+        self.may_open_handles && process::has_own_thread_ids() && self.reach_mount()
+    }
+
+    /// Starts a thread. `None` if the mount has ended.
     pub async fn start(&self) -> Option<Walker> {
-        let own = self.own.upgrade().filter(|_| process::has_own_thread_ids())?;
-        let (jobs, queue) = mpsc::sync_channel(1);
+        let own = self.own.upgrade()?;
+        let opener = Opener {
+            root: self.root,
+            connection: own.mounted()?.connection,
+            may_open_handles: self.may_open_handles,
+            kept: None,
+        };
+        let relay = Relay { own, thread: OwnThread::start(opener).ok()? };
+        let (jobs, queue) = mpsc::channel::<Job>();
         let (started, identity) = oneshot::channel();
-        let opener = Opener { own, root: self.root, may_open_handles: self.may_open_handles };
         let work = move || {
-            let thread = rustix::thread::gettid().as_raw_nonzero().get().cast_unsigned();
+            let id = || rustix::thread::gettid().as_raw_nonzero().get().cast_unsigned();
             // Here and below, an error means that the caller has stopped waiting.
-            let _ = started.send((thread, Task::current_thread()));
-            opener.serve(&queue);
+            let _ = started.send(relay.thread.call(move |_| Ok((id(), Task::current_thread()))));
+            queue.into_iter().for_each(|job| job(&relay));
         };
         self.world.tasks.thread("fuse-walker", Box::new(work));
-        let (thread, task) = identity.await.ok()?;
-        Some(Walker { thread, task: task?, jobs })
+        let (thread, task) = identity.await.ok()?.ok()?;
+        Some(Walker { world: self.world.clone(), thread, task: task?, jobs })
     }
 }
 
 impl Walker {
-    /// Identifies the requests of this thread; see [`thread_of`].
+    /// Identifies the requests of this thread, if [they name it](process::has_own_thread_ids); see
+    /// [`thread_of`].
     #[must_use]
     pub const fn thread(&self) -> u32 {
         self.thread
     }
 
     /// Opens the directory of the later lookups. The mount is busy until the thread ends.
-    ///
-    /// # Errors
-    /// If no path leads to the mount, or to the directory.
-    pub async fn open(&self, directory: WalkedDirectory) -> io::Result<()> {
-        self.run(Job::Open(directory)).await
+    pub fn open_directory(&self, directory: WalkedInode) -> OwnCall<()> {
+        self.run(move |relay| relay.keep_open(directory).map(drop))
     }
 
     /// Looks up `name`, without opening or following it. An absent name is no error.
+    pub fn look_up(&self, name: &[u8]) -> OwnCall<()> {
+        let name = OsStr::from_bytes(name).to_owned();
+        let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let look_up = move |opener: &mut Opener| match openat(
+            opener.kept.as_ref().ok_or(Errno::BADF)?,
+            name,
+            flags,
+            Mode::empty(),
+        ) {
+            Ok(_) | Err(Errno::NOENT) => Ok(()),
+            Err(error) => Err(error.into()),
+        };
+        self.run(move |relay| relay.thread.call(look_up))
+    }
+
+    /// Opens a file, without an OPEN request.
+    pub fn open_file(&self, file: WalkedInode) -> OwnCall<Descriptor> {
+        self.run(move |relay| relay.keep_open(file))
+    }
+
+    /// Calls [`Descriptor::refresh`].
+    pub fn refresh(&self, file: Descriptor) -> OwnCall<()> {
+        self.run(move |relay| {
+            relay.thread.call(move |_| {
+                file.refresh();
+                Ok(())
+            })
+        })
+    }
+
+    /// Sends a SETATTR that has only `atime`.
+    pub fn set_atime(&self, inode: WalkedInode, atime: Wall) -> OwnCall<()> {
+        let times = Timestamps {
+            last_access: Timespec { tv_sec: atime.seconds, tv_nsec: atime.nanos.into() },
+            last_modification: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },
+        };
+        self.run(move |relay| {
+            let mount_point = relay.mount_point()?;
+            relay.thread.call(move |opener| {
+                let (opened, _) = opener.open(&mount_point, &inode)?;
+                Ok(utimensat(opened, "", &times, AtFlags::EMPTY_PATH)?)
+            })
+        })
+    }
+
+    fn run<T: Send + 'static>(
+        &self,
+        call: impl FnOnce(&Relay) -> io::Result<T> + Send + 'static,
+    ) -> OwnCall<T> {
+        let (sender, result) = oneshot::channel();
+        // If the thread has ended, the result is an error.
+        let _ = self.jobs.send(Box::new(move |relay| _ = sender.send(call(relay))));
+        OwnCall { world: self.world.clone(), task: self.task.clone(), result }
+    }
+}
+
+impl<T> OwnCall<T> {
+    /// Waits for the result.
     ///
     /// # Errors
-    /// That of the system call.
-    pub async fn look_up(&self, name: &[u8]) -> io::Result<()> {
-        self.run(Job::LookUp(name.into())).await
+    /// That of the system call, or `ENOENT` if no path leads to the mount or to the inode.
+    pub async fn finish(self) -> io::Result<T> {
+        self.result.await.map_err(io::Error::other)?
     }
 
-    /// Whether the thread sleeps uninterruptibly, as it does for a directory's lock but not for a
-    /// reply.
-    #[must_use]
-    pub fn is_blocked(&self) -> bool {
-        self.task.stat().is_ok_and(|stat| stat.state == 'D')
-    }
-
-    async fn run(&self, job: Job) -> io::Result<()> {
-        let (sender, result) = oneshot::channel();
-        self.jobs.try_send((job, sender)).map_err(|_| io::Error::other("the thread is busy"))?;
-        result.await.map_err(io::Error::other)?
+    /// Waits for the result, or returns `None` once the thread waits for a lock of the kernel. The
+    /// checks are `interval` apart, and count only while `counts` holds.
+    pub async fn finish_unless_blocked(
+        &mut self,
+        interval: Duration,
+        counts: impl Fn() -> bool,
+    ) -> Option<io::Result<T>> {
+        let (world, mut blocked) = (&self.world, 0);
+        while blocked < BLOCKED_CHECKS {
+            if let Ok(result) = world.until(world.clock.now() + interval, &mut self.result).await {
+                return Some(result.map_err(io::Error::other).flatten());
+            }
+            // The wait for a reply is interruptible, so its state is `S`.
+            let is_blocked = counts() && self.task.stat().is_ok_and(|stat| stat.state == 'D');
+            blocked = if is_blocked { blocked + 1 } else { 0 };
+        }
+        None
     }
 }
 
@@ -136,76 +224,4 @@ impl Walker {
 #[must_use]
 pub const fn thread_of(process: Process) -> u32 {
     process.thread()
-}
-
-/// The part of a walker that runs on its thread.
-struct Opener {
-    own: Arc<OwnMount>,
-    root: Root,
-    may_open_handles: bool,
-}
-
-impl Opener {
-    fn serve(&self, queue: &mpsc::Receiver<(Job, oneshot::Sender<io::Result<()>>)>) {
-        let mut opened = None;
-        for (job, done) in queue {
-            let result = match (job, &opened) {
-                (Job::Open(directory), _) => self.open(&directory).map(|it| opened = Some(it)),
-                (Job::LookUp(name), Some(directory)) => look_up(directory, &name),
-                (Job::LookUp(_), None) => Err(Errno::BADF.into()),
-            };
-            let _ = done.send(result);
-        }
-    }
-
-    fn open(&self, directory: &WalkedDirectory) -> io::Result<OwnedFd> {
-        let mount_point = self.own.visible_path().map_err(io::Error::other)?;
-        let mount_point = mount_point.ok_or(Errno::NOENT)?;
-        let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let opened = if self.root.node(directory.ino) == Ino::ROOT {
-            open(mount_point, flags | OFlags::PATH, Mode::empty())?
-        } else if self.may_open_handles {
-            let mount = open(mount_point, flags, Mode::empty())?;
-            open_handle(mount, directory.ino, directory.generation)?
-        } else {
-            let mount = open(mount_point, flags | OFlags::PATH, Mode::empty())?;
-            let path = directory.path.as_ref().ok_or(Errno::NOENT)?;
-            let within = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
-            openat2(mount, path, flags | OFlags::PATH, Mode::empty(), within)?
-        };
-        let cached = AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC;
-        let found = statx(&opened, "", cached, StatxFlags::INO)?.stx_ino;
-        if found == directory.ino.0 { Ok(opened) } else { Err(Errno::STALE.into()) }
-    }
-}
-
-fn look_up(directory: &OwnedFd, name: &[u8]) -> io::Result<()> {
-    let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    match openat(directory, OsStr::from_bytes(name), flags, Mode::empty()) {
-        Ok(_) | Err(Errno::NOENT) => Ok(()),
-        Err(error) => Err(error.into()),
-    }
-}
-
-/// Opens an inode of the FUSE file system that `mount` is on, with `O_PATH`.
-#[expect(unsafe_code, reason = "rustix has no open_by_handle_at")]
-fn open_handle(mount: impl AsFd, ino: Ino, generation: u64) -> io::Result<OwnedFd> {
-    /// `struct file_handle`, with the three words of a FUSE handle.
-    #[repr(C)]
-    struct Handle {
-        bytes: u32,
-        kind: i32,
-        words: [u32; 3],
-    }
-    let words = [(ino.0 >> 32) as u32, ino.0 as u32, generation as u32];
-    let handle = Handle { bytes: 12, kind: HANDLE_TYPE, words };
-    let (mount, flags) = (mount.as_fd().as_raw_fd(), libc::O_PATH | libc::O_CLOEXEC);
-    // SAFETY: the kernel only reads `handle`, whose length field is correct.
-    let result =
-        unsafe { libc::syscall(libc::SYS_open_by_handle_at, mount, &raw const handle, flags) };
-    if result < 0 {
-        return Err(io::Error::last_os_error());
-    }
-    // SAFETY: the call has returned a new descriptor.
-    Ok(unsafe { OwnedFd::from_raw_fd(result as i32) })
 }

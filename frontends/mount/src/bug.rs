@@ -24,6 +24,11 @@ bugs! {
         "a READ is answered short below the kernel's size",
         Test("size_is_lowered_before_a_short_read")
     ),
+    ShortReadTrusted(
+        "short-read-trusted",
+        "a short READ is taken to lower the kernel's size, without a measurement",
+        Test("size_is_lowered_after_a_blocked_measurement")
+    ),
     GrowthBeforeZeroing(
         "growth-before-zeroing",
         "the size grows before the kernel has zeroed the rest of the last page",
@@ -53,6 +58,11 @@ bugs! {
         "old-owner-trusted",
         "the kernel's check of a cached owner is taken as final",
         Test("old_owner_changes_nothing")
+    ),
+    SentOwnerTrusted(
+        "sent-owner-trusted",
+        "the kernel is taken to have a new owner once a reply has carried it",
+        Test("hidden_old_owner_wins_no_race")
     ),
     GenerationIgnored(
         "generation-ignored",

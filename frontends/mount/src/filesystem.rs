@@ -149,10 +149,14 @@ impl FileSystem for MountedFs {
         {
             return Ok(Found::Entry(entry));
         }
+        if let Some(alias) = self.kernel.notifier.get().and_then(|it| it.take_alias(name)) {
+            return Box::pin(self.replies.alias_entry(alias?)).await.map(Found::Entry);
+        }
         let request = self.replies.name_request(parent, name);
         let _pending = PendingLookup::begin(&self.listings, parent, request.received);
         Ok(match self.stale.lookup_name(parent, name).await? {
             fs::Lookup::Found(mut entry) => {
+                self.replies.refresh_owner(&mut entry, calling_process()).await;
                 self.pages.announce(&mut entry).await;
                 self.replies.note_fetched(&entry, request.received);
                 Found::Entry(self.replies.found_entry(request, &entry))

@@ -55,7 +55,8 @@ mod tests {
         let MountState { saved, descriptors: table, .. } = MountState::decode(&bytes).unwrap();
         let (lookups, owners) = (LookupCounts::default(), LockOwners::default());
         lookups.restore(&saved.inodes);
-        let rights = Some(SavedRights { doubtful: 7, ..SavedRights::default() });
+        let rights =
+            Some(SavedRights { doubtful: 7, cannot_refresh: true, ..SavedRights::default() });
         assert_eq!(
             lookups.save(),
             [SavedInode { invalid: Vec::new(), rights, ..saved.inodes[0].clone() }]

@@ -41,8 +41,8 @@ pub fn loss_check(mount: &Mount) -> impl Fn() -> bool + Send + Sync + use<> {
     move || sessions.descriptors.has_unreported_loss() || sessions.status().losses.sessions > before
 }
 
-/// How the mount serves read-only descriptors.
-#[must_use]
-pub fn read_path(mount: &Mount) -> fs::internal::ReadPath {
-    mount.mounted.kernel.read_path()
+/// A function that returns how the mount serves hidden readers at that moment.
+pub fn read_path(mount: &Mount) -> impl Fn() -> fs::internal::ReadPath + Send + Sync + use<> {
+    let kernel = Arc::downgrade(&mount.mounted.kernel);
+    move || kernel.upgrade().map(|it| it.read_path()).unwrap_or_default()
 }

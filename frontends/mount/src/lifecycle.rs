@@ -123,6 +123,7 @@ pub(crate) fn new_mounted_fs(
         names: Arc::new(Names::new(fs.cache_capacity()).into()),
         lifetimes: Lifetimes::default(),
         walks: Walks::default(),
+        owner_refreshes: Arc::default(),
     };
     let rights = Arc::new(Rights {
         world: world.clone(),

@@ -102,6 +102,11 @@ pub(crate) struct SavedRights {
     pub is_news: bool,
     #[prost(message, optional, tag = "5")]
     pub former: Option<SavedOwnership>,
+    /// The fields that have not changed since the last SETATTR, as in `doubtful`.
+    #[prost(uint32, tag = "6")]
+    pub confirmed: u32,
+    #[prost(bool, tag = "7")]
+    pub cannot_refresh: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]

@@ -12,6 +12,8 @@ use mount::{
     handover::{MountState, take_over},
 };
 use runtime::internal::describe_daemon;
+use runtime::mount_state;
+use rustix::thread::{CapabilitySet as Set, capabilities};
 use world::World;
 
 use super::{mountpoint, options::MountOptions, state};
@@ -83,15 +85,31 @@ impl Attachment {
 fn with_status(world: &World, mount: Mount) -> Mount {
     let world = world.clone();
     let read_path = mount::internal::read_path(&mount);
-    match (read_path.notice(), read_path.remedy()) {
+    match (read_path().notice(), read_path().remedy()) {
         (Some(notice), Some(remedy)) => tracing::warn!("{notice}: {remedy}"),
         (Some(notice), None) => tracing::info!("{notice}"),
         (None, _) => {}
     }
+    let missing = missing_capabilities();
+    if let Some((risk, remedy)) = mount_state::MountState::capability_warning(&missing) {
+        tracing::warn!("{risk}: {remedy}");
+    }
     mount.describe_status_with(move |status| {
         let mut state = state::convert(&world, status);
-        state.read_path = Some(read_path);
+        state.read_path = Some(read_path());
+        state.missing_capabilities.clone_from(&missing);
         serde_json::to_string(&state).unwrap_or_default()
     });
     mount
+}
+
+/// What root's daemon lacks to open each file of its mount, and to set its times.
+fn missing_capabilities() -> Vec<String> {
+    let is_root = rustix::process::geteuid().is_root();
+    let Some(own) = capabilities(None).ok().filter(|_| is_root) else { return Vec::new() };
+    [(Set::DAC_READ_SEARCH | Set::DAC_OVERRIDE, "CAP_DAC_READ_SEARCH"), (Set::FOWNER, "CAP_FOWNER")]
+        .into_iter()
+        .filter(|(any, _)| !own.effective.intersects(*any))
+        .map(|(_, name)| name.to_owned())
+        .collect()
 }

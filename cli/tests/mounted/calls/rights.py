@@ -2,13 +2,28 @@
 
 import contextlib
 import fcntl
+import glob
 import itertools
 import os
 import struct
 import subprocess
 import tempfile
 
-from support import GETFLAGS, SETFLAGS, equal, error_of, eventually, main, write
+from support import (
+    GETFLAGS,
+    SETFLAGS,
+    checked,
+    equal,
+    error_of,
+    eventually,
+    kill,
+    libc,
+    main,
+    read,
+    spawn,
+    wait,
+    write,
+)
 
 OLD, NEW, OTHER, TEAM, OUTSIDE = 1001, 1002, 1003, 5100, 5200
 USERS = {0: [], OLD: [TEAM], NEW: [OUTSIDE], OTHER: [TEAM]}
@@ -148,7 +163,7 @@ def run(a, b, case, is_changed=True, excuses=()):
     return "EPERM" if change == "flag" and error in REFUSALS else error, describe(parent)
 
 
-def first_calls_match_a_local_directory(a, b, callers="visible"):
+def first_calls_match_a_local_directory(a, b, container=None):
     wrong = []
     os.chmod(os.path.dirname(a), 0o755)
     with tempfile.TemporaryDirectory(dir="/var/tmp") as local:
@@ -157,7 +172,7 @@ def first_calls_match_a_local_directory(a, b, callers="visible"):
             expected = run(local, local, case)
             # The kernel may refuse by itself what the old rights forbid.
             excuses = REFUSALS if run(local, local, case, is_changed=False)[0] else ()
-            if callers == "hidden" and case[0] in ("owner", "group") and case[1][1]:
+            if container and case[0] in ("owner", "group") and case[1][1]:
                 excuses += ("ESTALE",)
             actual = run(a, b, case, excuses=excuses)
             if actual != expected:
@@ -175,6 +190,136 @@ def checks_by_name_follow_a_new_owner(a, b):
         os.chown(f"{a}/quiet/file", owner, -1)
         call = owner, os.chmod, f"{b}/quiet/{name}", 0o600
         eventually(lambda call=call: error_as(*call) is None, f"the new owner may change {name}")
+
+
+def take_lease(descriptor):
+    fcntl.fcntl(descriptor, fcntl.F_SETLEASE, fcntl.F_RDLCK)
+    fcntl.fcntl(descriptor, fcntl.F_SETLEASE, fcntl.F_UNLCK)
+
+
+def stop_atime(descriptor):
+    fcntl.fcntl(descriptor, fcntl.F_SETFL, os.O_NOATIME)
+    fcntl.fcntl(descriptor, fcntl.F_SETFL, 0)
+
+
+def checks_that_never_reach_the_daemon_follow_a_new_owner(a, b):
+    """The first three are refused only if the machine has their `fs.protected_` settings."""
+
+    def create(path):
+        os.close(os.open(path, os.O_CREAT | os.O_NONBLOCK))
+
+    def errors(root, call, target):
+        return [error_as(user, call, target or f"{root}/sticky/it") for user in (OLD, NEW)]
+
+    os.chmod(os.path.dirname(a), 0o755)
+    for make_it, call in [
+        (lambda path: os.symlink(".", path), os.stat),
+        (os.mkfifo, create),
+        (write, create),
+        (write, take_lease),
+        (write, stop_atime),
+    ]:
+        with tempfile.TemporaryDirectory(dir="/var/tmp") as local, contextlib.ExitStack() as stack:
+            os.chmod(local, 0o755)
+            targets = {}
+            for here, there in (local, local), (b, a):
+                os.mkdir(f"{here}/sticky")
+                os.chmod(f"{here}/sticky", 0o1777)
+                make_it(f"{here}/sticky/it")
+                os.lchown(f"{here}/sticky/it", OLD, -1)
+                os.lstat(f"{here}/sticky/it")
+                if call in (take_lease, stop_atime):
+                    targets[here] = stack.enter_context(opened(f"{here}/sticky/it"))
+                os.lchown(f"{there}/sticky/it", NEW, -1)
+            for descriptor in targets.values():
+                os.stat(descriptor)
+            expected = errors(local, call, targets.get(local))
+            if targets:
+                assert expected[0] in REFUSALS and not expected[1], expected
+                equal(errors(b, call, targets[b]), expected, call.__name__)
+            else:
+                eventually(lambda c=call, e=expected: errors(b, c, None) == e, str(expected))
+        os.unlink(f"{b}/sticky/it")
+        os.rmdir(f"{b}/sticky")
+
+
+def old_owner_wins_no_race(a, b, _):
+    """Writes make the kernel discard the reply with the new owner, or a call overtakes it."""
+
+    def keep_writing(descriptor):
+        while True:
+            os.pwrite(descriptor, b"x", 0)
+
+    def keep_trying(call, descriptor, started):
+        errors = set()
+        for attempt in range(50):
+            errors.add(error_as(OLD, call, descriptor))
+            if attempt == 0:
+                os.write(started, b"x")
+        assert errors <= {"EPERM", "ESTALE"}, errors
+
+    started, starting = os.pipe()
+    for number, name in enumerate(["chmod", "chown", "times", "set acl"] * 10):
+        is_directory = number % 5 == 0
+        path = f"{b}/{number}"
+        make(path, is_directory)
+        descriptor = os.open(path, os.O_RDONLY if is_directory else os.O_RDWR)
+        os.chown(f"{a}/{number}", NEW, -1)
+        writer = not is_directory and spawn(keep_writing, descriptor)
+        try:
+            caller = spawn(keep_trying, EITHER[name], descriptor, starting)
+            os.read(started, 1)
+            equal(os.stat(descriptor).st_uid, NEW)
+            equal(wait(caller), 0, f"{name} of {number}")
+        finally:
+            if writer:
+                kill(writer)
+        os.stat(descriptor)
+        equal(error_as(NEW, os.chmod, descriptor, 0o700), None, path)
+        os.close(descriptor)
+
+
+def watcher_of_the_root_survives_a_chown(a, b, _):
+    """inotify(7) promises that each event fits into a buffer for the longest name."""
+    all_events, longest_event = 0xFFF, 16 + 256
+    os.mkdir(f"{b}/directory")
+    write(f"{b}/directory/file")
+    watcher = checked(libc.inotify_init1(os.O_NONBLOCK))
+    checked(libc.inotify_add_watch(watcher, b.encode(), all_events))
+    os.chown(f"{a}/directory/file", NEW, -1)
+    equal(os.stat(f"{b}/directory/file").st_uid, NEW)
+    os.mkdir(f"{b}/last")
+    while b"last" not in os.read(watcher, longest_event):
+        pass
+
+
+def own_call_holds_no_descriptor_of_the_daemon(a, b, daemon):
+    """A thread that waits for its killed daemon's reply would keep those open for ever."""
+
+    def descriptors_of_own_calls():
+        found = []
+        for thread in glob.glob(f"/proc/{daemon}/task/*"):
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                links = [os.readlink(it) for it in glob.glob(f"{thread}/fd/*")]
+                if f"{b}/file" in links and b"State:\tD" in read(f"{thread}/status"):
+                    found += links
+        return found
+
+    def set_attributes():
+        """Each call fetches the owner under the inode's lock, so the daemon's call waits."""
+        for owner in itertools.count(NEW):
+            os.chown(f"{a}/file", owner, -1)
+            os.setxattr(descriptor, "user.new", b"x")
+
+    write(f"{a}/file")
+    with opened(f"{b}/file") as descriptor:
+        caller = spawn(set_attributes)
+        try:
+            links = []
+            eventually(lambda: links.extend(descriptors_of_own_calls()) or links, "an own call")
+        finally:
+            kill(caller)
+    assert "/dev/fuse" not in links, links
 
 
 def root_of_a_user_namespace_loses_a_file_that_leaves_it(a, b):

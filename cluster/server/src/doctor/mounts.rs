@@ -85,6 +85,10 @@ fn state_checks(path: &Path, state: &MountState) -> Vec<Check> {
             None => check,
         });
     }
+    if let Some((risk, remedy)) = MountState::capability_warning(&state.missing_capabilities) {
+        checks
+            .push(Check::ok("capabilities", format!("{}: {risk}", path.display())).warning(remedy));
+    }
     let is_current = |file: &&LostFile| file.is_open || file.seconds_ago < LOSS_REPORT_SECONDS;
     let lost: Vec<&LostFile> = state.lost_files.iter().filter(is_current).collect();
     checks.extend(lost.iter().map(|file| lost_file(path, file)));

@@ -2,17 +2,18 @@
 
 use std::{sync::Arc, time::Duration};
 
-use fs::{Fs, internal::Changes};
+use fs::{
+    Fs,
+    internal::{Changes, SETGID},
+};
 use fuse::{Attributes, Errno, Ino, Process, Result, SetAttributes, internal::current_call};
 use world::{Time, Wall};
 
-use super::MountedFs;
+use super::{MountedFs, calling_process};
 use crate::{
     convert::{error_out, ino_in, set_in},
-    kernel_cache::{rights::rules::Change, timing::REPLY_DELAY},
+    kernel_cache::{kernel::Notifier, rights::rules::Change, timing::REPLY_DELAY},
 };
-
-pub(super) const SETGID: u32 = 0o2000;
 
 impl MountedFs {
     pub(super) async fn get_attributes(
@@ -43,6 +44,7 @@ impl MountedFs {
         };
         let get = || async move { self.stale.check(self.sessions.retry(&[], get).await) };
         let mut entry = self.replies.verified(ino, get).await?;
+        self.replies.refresh_owner(&mut entry, process).await;
         let is_lowering = self.lookups.with(ino, |inode| {
             if handle.is_some() {
                 inode.note_size_use();
@@ -50,9 +52,10 @@ impl MountedFs {
             inode.file.is_lowering
         });
         // A READ that lowers the kernel's size waits for this reply, which must not wait for its pages.
-        if !(is_lowering == Some(true)
-            && self.kernel.notifier.get().is_some_and(|it| it.is_daemon(process)))
-        {
+        let may_be_daemon = |kernel: &Notifier| {
+            kernel.is_daemon(process) || kernel.abilities().has_foreign_ids && handle.is_none()
+        };
+        if !(is_lowering == Some(true) && self.kernel.notifier.get().is_some_and(may_be_daemon)) {
             self.pages.announce(&mut entry).await;
         }
         Ok(entry)
@@ -66,6 +69,7 @@ impl MountedFs {
         let get = |fs: Arc<Fs>| async move { fs.statx(ino_in(ino)).await };
         let get = || async move { self.stale.check(self.sessions.retry(&[], get).await) };
         let fs::Statx { mut entry, btime, .. } = self.replies.verified(ino, get).await?;
+        self.replies.refresh_owner(&mut entry, calling_process()).await;
         self.pages.announce(&mut entry).await;
         let (attributes, lifetime) = self.replies.current_attributes(ino, &entry, received)?;
         Ok((attributes, Some(btime), lifetime))
@@ -78,6 +82,9 @@ impl MountedFs {
         set: SetAttributes,
         clear_set_id: bool,
     ) -> Result<(Attributes, Duration)> {
+        if self.replies.is_refresh(ino, &set) {
+            return Box::pin(self.refresh_attributes(ino)).await;
+        }
         let (clock, truncates) = (&self.world.clock, set.size.is_some());
         self.lookups.with(ino, |inode| {
             inode.file.note_serialized_request();
@@ -91,6 +98,26 @@ impl MountedFs {
             self.lookups.with(ino, |inode| inode.file.block_write_back(clock.now() + REPLY_DELAY));
         }
         result
+    }
+
+    /// Serves the SETATTR with which the daemon makes the kernel take a changed owner.
+    async fn refresh_attributes(&self, ino: Ino) -> Result<(Attributes, Duration)> {
+        let received = self.world.clock.now();
+        self.lookups.with(ino, |inode| inode.file.note_serialized_request());
+        let get = |fs: Arc<Fs>| async move { fs.getattr(ino_in(ino)).await };
+        let mut entry = self.sessions.retry(&[ino], get).await.map_err(error_out)?;
+        self.pages.announce_unconditional(&mut entry).await;
+        self.replies.note_fetched(&entry, received);
+        Ok(self.setattr_reply(ino, entry))
+    }
+
+    fn setattr_reply(&self, ino: Ino, mut entry: fs::Entry) -> (Attributes, Duration) {
+        let now = self.world.clock.now();
+        if !self.kernel.abilities().detects_late_setattr_replies {
+            entry.valid_until = now;
+        }
+        self.lookups.with_rights(ino, |it| it.note_setattr(&entry.attributes, now));
+        self.replies.attributes(&entry)
     }
 
     async fn change_attributes(
@@ -149,12 +176,7 @@ impl MountedFs {
         } else {
             self.pages.announce_unconditional(&mut entry).await;
         }
-        if !self.kernel.abilities().detects_late_setattr_replies {
-            entry.valid_until = self.world.clock.now();
-        }
-        let now = self.world.clock.now();
-        self.lookups.with_rights(node, |it| it.note_setattr(&entry.attributes, now));
-        Ok(self.replies.attributes(&entry))
+        Ok(self.setattr_reply(node, entry))
     }
 
     /// Clears the setuid and setgid bits for a write without `CAP_FSETID`. Returns whether the mode

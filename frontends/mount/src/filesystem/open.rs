@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use fs::{
     Fs,
-    internal::{Changes, FileError, ReadPath},
+    internal::{Changes, FileError},
 };
 use fuse::{
     Entry, Ino, NewNode, OpenFlags, Opened, Result,
@@ -72,8 +72,7 @@ impl MountedFs {
 
     /// Whether a read-only descriptor should avoid the races of the page cache.
     fn reads_directly(&self, ino: Ino) -> bool {
-        let path = self.kernel.read_path();
-        if path == ReadPath::Direct {
+        if self.kernel.direct_read {
             return true;
         }
         let now = self.world.clock.wall();
@@ -84,11 +83,10 @@ impl MountedFs {
             (fs.is_snapshot(), fs.is_follower())
         };
         let may_shrink = !ino_in(ino).is_in_snapshots() && (is_replica || !is_snapshot);
-        // The mount lowers the kernel's size through the reader's descriptor.
-        let is_hidden = || path == ReadPath::DirectIfHidden && !can_inspect(calling_process());
-        may_shrink
-            && self.kernel.abilities().maps_direct_files
-            && (is_changing && !is_replica || is_hidden())
+        // For a hidden reader, the mount would have to open the file itself to lower the kernel's size.
+        let abilities = self.kernel.abilities();
+        let is_hidden = || !abilities.shows_all_callers && !can_inspect(calling_process());
+        may_shrink && abilities.maps_direct_files && (is_changing && !is_replica || is_hidden())
     }
 
     pub(super) async fn open_file(&self, ino: Ino, flags: OpenFlags) -> Result<Opened> {

@@ -1,5 +1,6 @@
 //! What a mount can tell and ask the kernel, apart from its replies.
 
+mod file_aliases;
 pub(crate) mod linux;
 
 use std::{
@@ -8,12 +9,13 @@ use std::{
 };
 
 use async_trait::async_trait;
-use fs::internal::ReadPath;
+use fs::internal::{FileId, ReadPath};
 use fuse::{
-    Ino, Invalidation, InvalidationTimeout, Process, SizeHint, StaleName, internal::Credentials,
+    Ino, Invalidation, InvalidationTimeout, Process, SizeHint, StaleName,
+    internal::{Credentials, WalkedInode},
 };
-use tokio::sync::oneshot;
-use world::Time;
+use tokio::sync::{oneshot, watch};
+use world::{Time, Wall};
 
 pub(crate) type Notifier = Arc<dyn Connection>;
 
@@ -36,6 +38,7 @@ impl Kernel {
 
     pub(crate) fn read_path(&self) -> ReadPath {
         match self.abilities() {
+            Abilities { shows_all_callers: false, has_path: false, .. } => ReadPath::Unreachable,
             _ if self.direct_read => ReadPath::Direct,
             Abilities { shows_all_callers: true, .. } => ReadPath::Cached,
             Abilities { maps_direct_files: true, .. } => ReadPath::DirectIfHidden,
@@ -53,6 +56,10 @@ pub(crate) struct Abilities {
     pub(crate) waits_for_write_back: bool,
     pub(crate) can_prune: bool,
     pub(crate) shows_all_callers: bool,
+    /// Whether a path leads the daemon to its own mount now.
+    pub(crate) has_path: bool,
+    /// Whether requests name their callers as another PID namespace does.
+    pub(crate) has_foreign_ids: bool,
 }
 
 /// [Linux](linux), or a model of it. [`fuse::Notifier`] describes the notifications.
@@ -90,8 +97,22 @@ pub(crate) trait Connection: Send + Sync {
 
     fn fail_io_if_saturated(&self);
 
-    /// Reaches the size of `ino` through a descriptor of `reader`.
-    fn size_probe(self: Arc<Self>, reader: Process, ino: Ino) -> Box<dyn SizeProbe>;
+    /// Reaches the size of `file` through a descriptor of `reader`, or else through one of the daemon.
+    fn size_probe(self: Arc<Self>, reader: Process, file: FileId) -> Box<dyn SizeProbe>;
+
+    /// Makes the kernel send a SETATTR with `atime`. A file needs no route. Signals `blocked` again
+    /// and again while the call waits for a lock of the kernel. Returns whether it has succeeded.
+    async fn set_atime(
+        &self,
+        inode: WalkedInode,
+        is_directory: bool,
+        atime: Wall,
+        blocked: &watch::Sender<()>,
+    ) -> bool;
+
+    /// The file that the daemon is opening under `name` in the mount's root. Each name works once,
+    /// and then gives an error that the kernel does not cache.
+    fn take_alias(&self, name: &[u8]) -> Option<fuse::Result<Alias>>;
 
     /// Whether a request comes from the daemon itself, as that of [`SizeProbe::refresh`] does.
     fn is_daemon(&self, process: Process) -> bool;
@@ -100,11 +121,26 @@ pub(crate) trait Connection: Send + Sync {
     async fn credentials(&self, process: Process) -> Option<Credentials>;
 }
 
+#[derive(Clone, Copy)]
+pub(crate) struct Alias {
+    pub(crate) file: FileId,
+    /// Whether a request that has locked pages of the file may be waiting for the lookup.
+    pub(crate) is_for_size: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Measurement {
+    Size(u64),
+    /// Opening the file waits for a lock of the kernel, or has failed for the moment.
+    Blocked,
+    /// The daemon can neither see a descriptor of the reader, nor open the file.
+    Unreachable,
+}
+
 /// The kernel's size of one file, which no notification reports or lowers.
 #[async_trait]
 pub(crate) trait SizeProbe: Send + Sync {
-    /// `None` if the reader has no descriptor that the daemon can see.
-    async fn measure(&mut self) -> Option<u64>;
+    async fn measure(&mut self) -> Measurement;
 
     /// Makes the kernel send a GETATTR, after a measurement. Drops `running` when that has ended.
     fn refresh(&self, running: oneshot::Sender<()>);

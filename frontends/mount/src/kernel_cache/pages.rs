@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use fuse::{Ino, SetAttributes, WriteOptions};
+use fuse::{Ino, Process, SetAttributes, WriteOptions};
 use world::World;
 
 use crate::{
@@ -11,10 +11,10 @@ use crate::{
     kernel_cache::{
         in_flight::{ALL, InFlightIo, Range},
         inodes::LookupCounts,
-        kernel::Kernel,
+        kernel::{Kernel, SizeProbe},
         pages::size_hints::SizeHints,
     },
-    sessions::Sessions,
+    sessions::{KnownFiles as _, Sessions},
 };
 
 mod drop;
@@ -65,6 +65,10 @@ impl PageCache {
             inode.file.min_size()
         });
         known.unwrap_or(0)
+    }
+
+    fn size_probe(&self, reader: Process, ino: Ino) -> Option<Box<dyn SizeProbe>> {
+        Some(Arc::clone(self.kernel.notifier.get()?).size_probe(reader, self.lookups.file(ino)?))
     }
 
     pub(crate) fn invalidate_attributes(&self, ino: Ino) -> impl Future<Output = ()> + use<> {

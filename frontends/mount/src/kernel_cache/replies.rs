@@ -1,6 +1,7 @@
 //! Sets how long the kernel may cache the names and attributes in replies, and records the names.
 
 mod long_lifetime;
+mod own_calls;
 mod verify;
 
 use std::{sync::Arc, time::Duration};
@@ -9,6 +10,7 @@ use fuse::{Attributes, Entry, Ino, Result};
 use parking_lot::Mutex;
 use world::{Time, World};
 
+use self::own_calls::OwnerRefreshes;
 use crate::{
     convert::{attributes_out, ino_out},
     kernel_cache::{
@@ -52,6 +54,7 @@ pub(crate) struct Replies {
     pub(crate) names: Arc<Mutex<Names>>,
     pub(crate) lifetimes: Lifetimes,
     pub(crate) walks: Walks,
+    pub(crate) owner_refreshes: OwnerRefreshes,
 }
 
 impl Replies {

@@ -1,7 +1,7 @@
 //! Checks again what the kernel may have allowed by an old owner, group or mode
 //! (`docs/internals/kernel-caches.md#permissions`).
 //!
-//! Each change compares its inode with what the kernel was told, inside its transaction. Only if
+//! Each change compares its inode with what was sent to the kernel, inside its transaction. Only if
 //! there is a doubt does the mount look up the caller, and run the change again.
 
 pub(crate) mod rules;
@@ -159,7 +159,7 @@ impl Attempt {
         {
             return None;
         }
-        // overlayfs handles its whiteouts with the rights of its mounter, whoever the caller is.
+        // overlayfs handles its whiteouts with the rights of its mounter, for every caller.
         let is_whiteout = subject.file.kind == Kind::CharDevice && subject.file.rdev == 0;
         let is_for_overlay = is_whiteout && matches!(self.change, Change::Removal | Change::Link);
         match if is_for_overlay { &Caller::Hidden } else { &self.caller } {
@@ -193,11 +193,20 @@ impl Attempt {
     fn is_doubtful(&self, subject: &Subject<'_>, known: &KnownRights) -> bool {
         sticky_entry(subject)
             .is_some_and(|it| self.rights.observe(&it.0).doubts(Fields::OWNER_AND_MODE))
-            || known.doubts(self.change.cached_fields(subject))
+            || self.doubts_cached_fields(subject, known)
             || known.has_changed_elsewhere() && self.change.uses_permissions()
     }
 
-    /// Whether `caller` passes by what the kernel was told. Otherwise the kernel has used other
+    fn doubts_cached_fields(&self, subject: &Subject<'_>, known: &KnownRights) -> bool {
+        let fields = self.change.cached_fields(subject);
+        if self.change.is_checked_under_lock() {
+            known.doubts_under_lock(fields)
+        } else {
+            known.doubts(fields)
+        }
+    }
+
+    /// Whether `caller` passes by what was sent to the kernel. Otherwise the kernel has used other
     /// credentials than procfs shows, as for overlayfs or a detached ID-mapped mount.
     fn explains(&self, caller: &Credentials, subject: &Subject<'_>) -> Option<bool> {
         let versions = |file: &fs::Attributes| self.rights.observe(file).versions(file);
@@ -206,13 +215,22 @@ impl Attempt {
             None => [None; 2],
         };
         let files = versions(&subject.file)?.into_iter();
-        let mut told =
+        let mut sent =
             files.flat_map(|file| entries.map(|entry| Subject { file, entry, ..*subject }));
-        Some(told.any(|it| self.change.check(&it, caller).is_ok()))
+        Some(sent.any(|it| self.change.check(&it, caller).is_ok()))
     }
 
-    /// Whether the kernel has checked the current attributes, unless another call raced with this one.
+    /// Whether the kernel has checked the current attributes. Only a refresh of the owner makes that
+    /// certain; otherwise another call may have raced with this one.
     fn was_checked(&self, subject: &Subject<'_>, known: &KnownRights) -> bool {
+        if !known.cannot_refresh && !InternalBug::SentOwnerTrusted.is_enabled() {
+            if self.change.uses_permissions() && known.doubts_under_lock(Fields::OWNER_AND_GROUP) {
+                return false;
+            }
+            if self.change.is_checked_under_lock() {
+                return !self.doubts_cached_fields(subject, known);
+            }
+        }
         let file = &subject.file;
         let was_fetched_by_this_call = self.change.fetches_too_late(file)
             && self.rights.lookups.with_rights(ino_out(file.ino), KnownRights::take_news)

@@ -48,10 +48,11 @@ impl Ownership {
     }
 }
 
-/// What the kernel was told of an inode, and whether it may still use something older.
+/// What was sent to the kernel of an inode, and whether it may still use something older.
 ///
 /// A doubt lasts until the kernel forgets the inode. The kernel can discard any reply, and a request
-/// does not show how long ago its check was made.
+/// does not show how long ago its check was made. Only for checks under the inode's lock does a SETATTR
+/// end the doubt.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct KnownRights {
     sent: Option<Ownership>,
@@ -61,6 +62,10 @@ pub(crate) struct KnownRights {
     sent_at: Time,
     /// The fields that have changed other than through a SETATTR.
     doubtful: Fields,
+    /// Those of them that have changed since the last SETATTR.
+    unconfirmed: Fields,
+    /// Whether the daemon's last attempt to send a SETATTR itself has failed.
+    pub(crate) cannot_refresh: bool,
     /// Whether another mount has had the chance to change the inode.
     pub(crate) was_revoked: bool,
     /// Set if no call was refused since `sent` changed.
@@ -74,11 +79,13 @@ impl KnownRights {
         former: None,
         sent_at: Time::ZERO,
         doubtful: Fields::ALL,
+        unconfirmed: Fields::ALL,
+        cannot_refresh: true,
         was_revoked: true,
         is_news: false,
     };
 
-    /// The fields of `file` that the kernel was not told.
+    /// The fields of `file` that were not sent to the kernel.
     fn unsent(&self, file: &fs::Attributes) -> Fields {
         let Some(sent) = self.sent else {
             return Fields::NONE.and_if(self.was_revoked, self.doubtful);
@@ -89,10 +96,11 @@ impl KnownRights {
             .and_if(u32::from(sent.mode) != file.mode, Fields::MODE)
     }
 
-    /// Notes the current attributes. Returns whether the kernel was told them.
+    /// Notes the current attributes. Returns whether they were sent to the kernel.
     pub(crate) fn observe(&mut self, file: &fs::Attributes) -> bool {
         let unsent = self.unsent(file);
         self.doubtful.0 |= unsent.0;
+        self.unconfirmed.0 |= unsent.0;
         if self.doubtful == Fields::NONE {
             self.former = Some(Ownership::of(file));
         }
@@ -105,7 +113,7 @@ impl KnownRights {
     /// Notes the reply to a request that was `received`. It may be older than a reply since then.
     pub(crate) fn note_reply(&mut self, file: &fs::Attributes, received: Time, now: Time) {
         if !self.observe(file) && received >= self.sent_at {
-            self.note_setattr(file, now);
+            self.note_sent(file, now);
             self.is_news = true;
         }
         self.former = self.former.or(self.sent);
@@ -113,6 +121,11 @@ impl KnownRights {
 
     /// Notes the reply to a SETATTR, which the kernel always applies.
     pub(crate) fn note_setattr(&mut self, file: &fs::Attributes, now: Time) {
+        self.note_sent(file, now);
+        self.unconfirmed = Fields::NONE;
+    }
+
+    fn note_sent(&mut self, file: &fs::Attributes, now: Time) {
         let changed = self.unsent(file);
         if changed != Fields::NONE {
             self.sent_at = now;
@@ -132,17 +145,30 @@ impl KnownRights {
         self.doubtful.overlaps(fields)
     }
 
+    /// As [`Self::doubts`], for a check that the kernel makes under the inode's lock.
+    pub(crate) const fn doubts_under_lock(&self, fields: Fields) -> bool {
+        self.unconfirmed.overlaps(fields)
+    }
+
+    /// Notes the current attributes. Returns whether the daemon should send a SETATTR itself. After a
+    /// failure, only the next change is worth an attempt.
+    pub(crate) fn needs_refresh(&mut self, file: &fs::Attributes) -> bool {
+        let is_changed = self.sent.is_some() && self.unsent(file).overlaps(Fields::OWNER_AND_GROUP);
+        self.observe(file);
+        is_changed || self.doubts_under_lock(Fields::OWNER_AND_GROUP) && !self.cannot_refresh
+    }
+
     /// Whether another mount may have changed any of the fields.
     pub(crate) const fn has_changed_elsewhere(&self) -> bool {
         self.was_revoked && self.doubts(Fields::ALL)
     }
 
-    /// Whether the kernel was told the current `fields` before a request was `received`.
+    /// Whether the current `fields` were sent before a request was `received`.
     pub(crate) fn was_sent(&self, file: &fs::Attributes, fields: Fields, received: Time) -> bool {
         !self.doubts(fields) || !self.unsent(file).overlaps(fields) && self.sent_at <= received
     }
 
-    /// The latest two versions of `file` that the kernel was told, if they are known.
+    /// The latest two versions of `file` that were sent, if they are known.
     pub(crate) fn versions(&self, file: &fs::Attributes) -> Option<[fs::Attributes; 2]> {
         let version = |it: Ownership| fs::Attributes {
             uid: it.uid,
@@ -165,6 +191,8 @@ impl KnownRights {
             doubtful: self.doubtful.0.into(),
             was_revoked: self.was_revoked,
             is_news: self.is_news,
+            confirmed: (!self.unconfirmed.0 & Fields::ALL.0).into(),
+            cannot_refresh: self.cannot_refresh,
         }
     }
 
@@ -176,6 +204,8 @@ impl KnownRights {
             former: saved.former.map(Ownership::restore),
             sent_at: Time::ZERO,
             doubtful: Fields(saved.doubtful as u8),
+            unconfirmed: Fields((saved.doubtful & !saved.confirmed) as u8),
+            cannot_refresh: saved.cannot_refresh,
             was_revoked: saved.was_revoked,
             is_news: saved.is_news,
         }

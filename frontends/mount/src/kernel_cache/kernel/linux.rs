@@ -1,22 +1,38 @@
-//! The connection to a real kernel: notifications, and the callers' entries in procfs.
+//! The connection to a real kernel: notifications, the callers' entries in procfs, and the daemon's
+//! own system calls.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    io::ErrorKind::{NotFound, PermissionDenied},
+    sync::Arc,
+    time::Duration,
+};
 
 use async_trait::async_trait;
+use fs::internal::FileId;
 use fuse::{
     Descriptor, Ino, Invalidation, InvalidationTimeout, Notifier, Process, Session, SizeHint,
     StaleName,
-    internal::{self, Credentials, Walkers},
+    internal::{self, Credentials, OwnCall, WalkedInode, Walkers},
 };
-use tokio::sync::oneshot;
-use world::{Time, World};
+use tokio::sync::{oneshot, watch};
+use world::{Time, Wall, World};
 
-use super::{Abilities, Connection, SizeProbe};
+use super::{
+    Abilities, Alias, Connection, Measurement, SizeProbe,
+    file_aliases::{AliasGuard, FileAliases},
+};
+use crate::convert::{ino_in, ino_out};
+
+/// How often to check whether the opening of a file waits for a lock of the kernel.
+const OPEN_CHECK_INTERVAL: Duration = Duration::from_millis(1);
+/// The same for a SETATTR. It is longer, so that a brief wait causes no refusal of a hidden caller.
+const SETATTR_CHECK_INTERVAL: Duration = Duration::from_millis(15);
 
 pub(crate) struct Linux {
     world: World,
     notifier: Notifier,
     walkers: Walkers,
+    aliases: FileAliases,
     number: Option<u32>,
     shows_all_callers: bool,
 }
@@ -27,6 +43,7 @@ impl Linux {
             world: world.clone(),
             notifier: session.notifier(),
             walkers: internal::walkers(session),
+            aliases: FileAliases::default(),
             number: session.connection(),
             shows_all_callers: internal::can_inspect_all(),
         }
@@ -43,6 +60,8 @@ impl Connection for Linux {
             waits_for_write_back: self.notifier.waits_for_write_back(),
             can_prune: self.notifier.can_prune(),
             shows_all_callers: self.shows_all_callers,
+            has_path: self.walkers.reach_mount(),
+            has_foreign_ids: !internal::has_own_thread_ids(),
         }
     }
 
@@ -92,8 +111,33 @@ impl Connection for Linux {
         self.notifier.fail_io_if_saturated();
     }
 
-    fn size_probe(self: Arc<Self>, reader: Process, ino: Ino) -> Box<dyn SizeProbe> {
-        Box::new(Probe { linux: self, reader, ino, descriptor: None })
+    fn size_probe(self: Arc<Self>, reader: Process, file: FileId) -> Box<dyn SizeProbe> {
+        Box::new(Probe { linux: self, reader, file, descriptor: None, opening: None })
+    }
+
+    async fn set_atime(
+        &self,
+        inode: WalkedInode,
+        is_directory: bool,
+        atime: Wall,
+        blocked: &watch::Sender<()>,
+    ) -> bool {
+        let Some(walker) = self.walkers.start().await else { return false };
+        let file = FileId { ino: ino_in(inode.ino), generation: inode.generation };
+        let alias = Alias { file, is_for_size: false };
+        let (aliased, _alias) =
+            (!is_directory).then(|| self.aliases.add(&self.world, alias)).unzip();
+        let mut call = walker.set_atime(aliased.unwrap_or(inode), atime);
+        loop {
+            match call.finish_unless_blocked(SETATTR_CHECK_INTERVAL, || true).await {
+                Some(result) => return result.inspect_err(report).is_ok(),
+                None => blocked.send_replace(()),
+            }
+        }
+    }
+
+    fn take_alias(&self, name: &[u8]) -> Option<fuse::Result<Alias>> {
+        self.aliases.take(name)
     }
 
     fn is_daemon(&self, process: Process) -> bool {
@@ -106,18 +150,23 @@ impl Connection for Linux {
     }
 }
 
+fn report(error: &std::io::Error) {
+    tracing::debug!(%error, "a call of the daemon on its own mount failed");
+}
+
 struct Probe {
     linux: Arc<Linux>,
     reader: Process,
-    ino: Ino,
+    file: FileId,
     /// That of the latest measurement.
     descriptor: Option<Descriptor>,
+    opening: Option<(OwnCall<Descriptor>, AliasGuard)>,
 }
 
-#[async_trait]
-impl SizeProbe for Probe {
-    async fn measure(&mut self) -> Option<u64> {
-        let Self { reader, ino, .. } = *self;
+impl Probe {
+    /// Measures through the known descriptor, or one of the reader.
+    async fn measure_open_file(&mut self) -> Option<u64> {
+        let (reader, ino) = (self.reader, ino_out(self.file.ino));
         let number = self.linux.number?;
         let known = self.descriptor.take();
         let measure = move || {
@@ -129,11 +178,45 @@ impl SizeProbe for Probe {
         Some(size)
     }
 
+    async fn begin_opening(&self) -> Option<(OwnCall<Descriptor>, AliasGuard)> {
+        let Linux { world, walkers, aliases, .. } = &*self.linux;
+        let (file, alias) = aliases.add(world, Alias { file: self.file, is_for_size: true });
+        Some((walkers.start().await?.open_file(file), alias))
+    }
+}
+
+#[async_trait]
+impl SizeProbe for Probe {
+    async fn measure(&mut self) -> Measurement {
+        if self.opening.is_none() {
+            if let Some(size) = self.measure_open_file().await {
+                return Measurement::Size(size);
+            }
+            self.opening = self.begin_opening().await;
+        }
+        let Some((call, _)) = &mut self.opening else { return Measurement::Unreachable };
+        let Some(opened) = call.finish_unless_blocked(OPEN_CHECK_INTERVAL, || true).await else {
+            return Measurement::Blocked;
+        };
+        self.opening = None;
+        match opened.inspect_err(report) {
+            Ok(descriptor) => self.descriptor = Some(descriptor),
+            Err(error) if matches!(error.kind(), NotFound | PermissionDenied) => {
+                return Measurement::Unreachable;
+            }
+            Err(_) => return Measurement::Blocked,
+        }
+        self.measure_open_file().await.map_or(Measurement::Blocked, Measurement::Size)
+    }
+
     fn refresh(&self, running: oneshot::Sender<()>) {
         let Some(descriptor) = self.descriptor.clone() else { return };
-        self.linux.world.tasks.blocking(Box::new(move || {
-            descriptor.refresh();
+        let linux = Arc::clone(&self.linux);
+        self.linux.world.spawn("refresh size", async move {
+            if let Some(walker) = linux.walkers.start().await {
+                let _ = walker.refresh(descriptor).finish().await;
+            }
             drop(running);
-        }));
+        });
     }
 }

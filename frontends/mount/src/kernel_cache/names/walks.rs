@@ -5,19 +5,18 @@
 //! returns, or waits for the lock because the name is no longer cached. Either way no program finds
 //! the old name any more.
 
-use std::{collections::BTreeMap, pin::pin, sync::OnceLock, time::Duration};
+use std::{collections::BTreeMap, sync::OnceLock, time::Duration};
 
 use fuse::{
     Errno, Ino, Result,
-    internal::{WalkedDirectory, Walker, Walkers, current_call, thread_of},
+    internal::{WalkedInode, Walker, Walkers, current_call, has_own_thread_ids, thread_of},
 };
 use parking_lot::Mutex;
 use world::World;
 
 use crate::kernel_cache::names::{Record, Records};
 
-/// A walker waits for the directory's lock if it is blocked at this many checks in a row.
-const BLOCKED_CHECKS: u32 = 3;
+/// How often to check whether a walker waits for the directory's lock.
 const CHECK_INTERVAL: Duration = Duration::from_millis(1);
 /// The most threads that one removal leaves waiting for the lock.
 const MAX_BLOCKED_WALKERS: usize = 256;
@@ -61,16 +60,13 @@ impl Active<'_> {
     }
 
     /// Returns whether the thread is free for another name, or `None` if the name may still be cached.
-    async fn revalidate(&self, world: &World, name: &[u8], record: Record) -> Option<bool> {
+    async fn revalidate(&self, name: &[u8], record: Record) -> Option<bool> {
         self.set(Step::Starting(record));
-        let (mut lookup, mut blocked) = (pin!(self.walker.look_up(name)), 0);
-        while blocked < BLOCKED_CHECKS {
-            if let Ok(result) = world.until(world.clock.now() + CHECK_INTERVAL, &mut lookup).await {
-                return (result.is_ok() && self.has_retried()).then_some(true);
-            }
-            blocked = if self.has_retried() && self.walker.is_blocked() { blocked + 1 } else { 0 };
+        let mut lookup = self.walker.look_up(name);
+        match lookup.finish_unless_blocked(CHECK_INTERVAL, || self.has_retried()).await {
+            Some(result) => (result.is_ok() && self.has_retried()).then_some(true),
+            None => Some(false),
         }
-        Some(false)
     }
 }
 
@@ -86,7 +82,7 @@ impl Walks {
     pub(crate) async fn revalidate(
         &self,
         world: &World,
-        directory: &WalkedDirectory,
+        directory: &WalkedInode,
         names: &Records,
     ) -> Option<()> {
         let (mut free, mut blocked) = (None, 0);
@@ -96,7 +92,7 @@ impl Walks {
                 None if blocked < MAX_BLOCKED_WALKERS => self.start(directory).await?,
                 None => return None,
             };
-            if active.revalidate(world, name, *record).await? {
+            if active.revalidate(name, *record).await? {
                 free = Some(active);
             } else {
                 blocked += 1;
@@ -105,12 +101,12 @@ impl Walks {
         Some(())
     }
 
-    async fn start(&self, directory: &WalkedDirectory) -> Option<Active<'_>> {
-        let walker = self.walkers.get()?.start().await?;
+    async fn start(&self, directory: &WalkedInode) -> Option<Active<'_>> {
+        let walker = self.walkers.get().filter(|_| has_own_thread_ids())?.start().await?;
         let active = Active { walks: self, walker, directory: directory.ino };
         active.set(Step::Opening);
         let report = |error: &_| tracing::debug!(%error, "cannot open a directory of this mount");
-        active.walker.open(directory.clone()).await.inspect_err(report).ok()?;
+        active.walker.open_directory(directory.clone()).finish().await.inspect_err(report).ok()?;
         Some(active)
     }
 

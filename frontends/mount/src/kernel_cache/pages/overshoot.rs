@@ -13,6 +13,7 @@ use crate::{
     bug::InternalBug,
     kernel_cache::{
         in_flight::ALL,
+        kernel::Measurement,
         timing::{OVERSHOOT_READ_DELAY, OVERSHOOT_WRITE_DELAY, REPLY_DELAY},
     },
 };
@@ -41,12 +42,13 @@ impl PageCache {
 
     /// Waits until the kernel has applied `write`.
     pub(crate) async fn wait_for_overshoot(&self, ino: Ino, write: u64, reader: Process) {
-        let Some(kernel) = self.kernel.notifier.get().cloned() else { return };
+        let Some(mut probe) = self.size_probe(reader, ino) else { return };
         let clock = &self.world.clock;
         let deadline = clock.now() + OVERSHOOT_READ_DELAY;
-        let mut probe = kernel.size_probe(reader, ino);
         while let Some((_, size)) = self.overshoot(ino).filter(|it| it.0 == write) {
-            if clock.now() >= deadline || size.is_some() && probe.measure().await == size {
+            if clock.now() >= deadline
+                || size.is_some() && Some(probe.measure().await) == size.map(Measurement::Size)
+            {
                 self.lookups.with(ino, |inode| inode.file.end_overshoot(write));
                 return;
             }

@@ -10,12 +10,13 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use super::PageCache;
 use crate::{
+    bug::InternalBug,
     convert::ino_in,
     descriptors::OpenFile,
     kernel_cache::{
         in_flight::{IoKind, Range},
         inodes::LookupCounts,
-        kernel::SizeProbe,
+        kernel::{Measurement, SizeProbe},
         timing::MAX_LOWERING_ATTEMPTS,
     },
 };
@@ -131,12 +132,16 @@ impl PageCache {
         self.size_hints.wait_for_pending().await;
         let ino = lowering.ino;
         if lowering.probe.is_none() {
-            lowering.probe = self.kernel.notifier.get().map(|it| it.clone().size_probe(by, ino));
+            lowering.probe = self.size_probe(by, ino);
         }
-        // Without a measurement, only the short reply can lower the size.
-        let size = if let Some(probe) = &mut lowering.probe { probe.measure().await } else { None };
-        self.lookups.with(ino, |inode| inode.file.finish_measurement(end.max(size.unwrap_or(0))));
-        if size > Some(end)
+        let Some(probe) = &mut lowering.probe else { return self.assume_lowered(ino, end) };
+        let size = match probe.measure().await {
+            Measurement::Size(size) if !InternalBug::ShortReadTrusted.is_enabled() => size,
+            Measurement::Blocked => return,
+            _ => return self.assume_lowered(ino, end),
+        };
+        self.lookups.with(ino, |inode| inode.file.finish_measurement(end.max(size)));
+        if size > end
             && !lowering.is_refreshing(attempt)
             && let Some(probe) = &lowering.probe
         {
@@ -144,6 +149,11 @@ impl PageCache {
             probe.refresh(running);
             lowering.refresh = Some((done, attempt));
         }
+    }
+
+    /// Without a measurement, only the short reply can lower the size.
+    fn assume_lowered(&self, ino: Ino, end: u64) {
+        self.lookups.with(ino, |inode| inode.file.finish_measurement(end));
     }
 }
 

@@ -7,7 +7,10 @@ use fs::{
     Fs,
     internal::{FileError, FileId},
 };
-use fuse::{Attributes, Entry, Errno, Ino, Result, StaleName, internal::WalkedDirectory};
+use fuse::{
+    Attributes, Entry, Errno, Ino, Result, StaleName,
+    internal::{Route, WalkedInode},
+};
 use metrics::waits::Cause;
 use world::Wall;
 
@@ -131,7 +134,7 @@ impl Replies {
             );
         let without_lock = async {
             clock.sleep(NOTIFICATION_TIME + TIME_PER_NAME * changed.len() as u32).await;
-            let walked = self.walked_directory(directory);
+            let walked = self.walked_inode(directory);
             let walk = async {
                 if self.walks.revalidate(world, &walked, changed).await.is_some() {
                     return true;
@@ -154,13 +157,14 @@ impl Replies {
         is_removed
     }
 
-    fn walked_directory(&self, ino: Ino) -> WalkedDirectory {
+    pub(super) fn walked_inode(&self, ino: Ino) -> WalkedInode {
         // In a mount of a subdirectory, the path begins with dots.
-        let path = self.monitor.paths.lock().path(ino);
-        WalkedDirectory {
+        let route =
+            |path: String| Route::Path(path.trim_start_matches('.').trim_start_matches('/').into());
+        WalkedInode {
             ino,
             generation: self.lookups.with(ino, |inode| inode.generation).unwrap_or(0),
-            path: path.map(|path| path.trim_start_matches('.').trim_start_matches('/').into()),
+            route: self.monitor.paths.lock().path(ino).map(route),
         }
     }
 

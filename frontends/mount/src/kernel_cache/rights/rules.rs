@@ -2,7 +2,7 @@
 
 use fs::{
     Attributes, InodeFlags, Kind,
-    internal::{Subject, is_granted},
+    internal::{SETGID, SETUID, STICKY, Subject, is_granted},
     permissions::{READ, User, WRITE},
 };
 use fuse::{
@@ -12,9 +12,6 @@ use fuse::{
 
 use crate::kernel_cache::inodes::known_rights::Fields;
 
-const SETUID: u32 = 0o4000;
-const SETGID: u32 = 0o2000;
-const STICKY: u32 = 0o1000;
 const GROUP_EXECUTE: u32 = 0o010;
 
 /// A change that the kernel has allowed.
@@ -58,6 +55,11 @@ impl Change {
             Self::Removal if sticky_entry(subject).is_some() => Fields::OWNER,
             _ => Fields::NONE,
         }
+    }
+
+    /// Whether the kernel holds the inode's lock from its check of the cached fields to the reply.
+    pub(super) const fn is_checked_under_lock(self) -> bool {
+        matches!(self, Self::Attributes(_) | Self::Acl)
     }
 
     /// Whether the kernel checks a cached bit of the mode, and fetches the attributes afterwards.

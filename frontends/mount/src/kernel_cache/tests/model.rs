@@ -54,6 +54,10 @@ pub(super) struct Cache {
     /// Milliseconds between waiting for the last page and zeroing its rest, for any thread.
     pub(super) stall_before_zeroing: u64,
     pub(super) hides_callers: bool,
+    /// Whether the daemon cannot open the file itself.
+    pub(super) is_unreachable: bool,
+    /// The next measurements of the size that wait for a lock.
+    pub(super) blocked_measurements: u32,
 }
 
 impl Cache {
@@ -72,6 +76,8 @@ pub(super) struct Model {
     pub(super) ino: Ino,
     cache: Mutex<Cache>,
     unlocked: Notify,
+    /// Held from the check of a SETATTR until its reply is applied.
+    inode_lock: tokio::sync::Mutex<()>,
 }
 
 pub(super) fn data(length: u64) -> Bytes {
@@ -89,6 +95,7 @@ impl Model {
             ino,
             cache: Mutex::default(),
             unlocked: Notify::new(),
+            inode_lock: tokio::sync::Mutex::default(),
         })
     }
 
@@ -183,11 +190,17 @@ impl Model {
 
     /// Checks the cached owner, even if the attributes are invalid.
     pub(super) async fn fchmod(&self, uid: u32, stalls: Stalls) -> Result<()> {
+        let _lock = self.inode_lock.lock().await;
         if self.step(|it| it.uid) != uid {
             return Err(Errno::PERM);
         }
         pause(stalls.before_request).await;
         let set = SetAttributes { mode: Some(0o4777), ..SetAttributes::default() };
+        self.set_attributes(uid, set).await
+    }
+
+    /// The kernel never discards this reply.
+    async fn set_attributes(&self, uid: u32, set: SetAttributes) -> Result<()> {
         let reply = self.mount.setattr_by(self.ino, process(uid), set, false).await?;
         self.apply(self.step(|it| it.version), reply).await;
         Ok(())

@@ -70,6 +70,17 @@ async fn size_is_lowered_before_a_short_read() {
 
 #[virtual_time]
 #[test]
+async fn size_is_lowered_after_a_blocked_measurement() {
+    check(100, async |it, reader, _| {
+        it.truncate_elsewhere(40).await;
+        it.kernel.step(|cache| cache.blocked_measurements = 500);
+        assert_eq!(read_with_old_size(it, reader).await, 40);
+    })
+    .await;
+}
+
+#[virtual_time]
+#[test]
 async fn late_zeroing_hits_no_data() {
     check(100, async |it, reader, _| {
         it.truncate_elsewhere(40).await;
@@ -127,8 +138,8 @@ async fn misplaced_append_waits_for_reads() {
 #[virtual_time]
 #[test]
 async fn random_schedules_expose_no_zeros() {
-    let dice = test_world().dice;
-    let below = |limit: u64| dice.next_u64() % limit;
+    let rng = test_world().dice;
+    let below = |limit: u64| rng.next_u64() % limit;
     let stall = || below(2) * below(30);
     let stalls =
         || Stalls { before_request: stall(), after_reply: stall(), before_fill: stall(), ..PROMPT };

@@ -1,22 +1,25 @@
 //! How the model reacts to notifications. None carries attributes, or lowers the size.
 
 use std::{
+    pin::pin,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
 use async_trait::async_trait;
+use fs::internal::FileId;
 use fuse::{
-    Ino, Invalidation, InvalidationTimeout, Process, SizeHint, StaleName,
-    internal::{Credentials, invalidated_pages},
+    Ino, Invalidation, InvalidationTimeout, Process, SetAttributes, SetTime, SizeHint, StaleName,
+    internal::{Credentials, WalkedInode, invalidated_pages},
 };
-use tokio::sync::oneshot;
-use world::Time;
+use tokio::sync::{oneshot, watch};
+use world::{Time, Wall};
 
 use super::{Model, Stalls, process};
-use crate::kernel_cache::kernel::{Abilities, Connection, SizeProbe};
+use crate::kernel_cache::kernel::{Abilities, Alias, Connection, Measurement, SizeProbe};
 
 const DAEMON: u32 = 0;
+const BLOCKED_AFTER: Duration = Duration::from_millis(45);
 
 #[async_trait]
 impl Connection for Model {
@@ -78,8 +81,33 @@ impl Connection for Model {
 
     fn fail_io_if_saturated(&self) {}
 
-    fn size_probe(self: Arc<Self>, _: Process, _: Ino) -> Box<dyn SizeProbe> {
+    fn size_probe(self: Arc<Self>, _: Process, _: FileId) -> Box<dyn SizeProbe> {
         Box::new(self)
+    }
+
+    async fn set_atime(
+        &self,
+        _: WalkedInode,
+        _: bool,
+        atime: Wall,
+        blocked: &watch::Sender<()>,
+    ) -> bool {
+        if self.step(|it| it.is_unreachable) {
+            return false;
+        }
+        let mut lock = pin!(self.inode_lock.lock());
+        let _lock = loop {
+            match self.mount.world.until(self.now() + BLOCKED_AFTER, &mut lock).await {
+                Ok(lock) => break lock,
+                Err(_) => blocked.send_replace(()),
+            }
+        };
+        let set = SetAttributes { atime: Some(SetTime::At(atime)), ..SetAttributes::default() };
+        self.set_attributes(DAEMON, set).await.is_ok()
+    }
+
+    fn take_alias(&self, _: &[u8]) -> Option<fuse::Result<Alias>> {
+        None
     }
 
     fn is_daemon(&self, caller: Process) -> bool {
@@ -94,8 +122,14 @@ impl Connection for Model {
 
 #[async_trait]
 impl SizeProbe for Arc<Model> {
-    async fn measure(&mut self) -> Option<u64> {
-        Some(self.step(|it| it.size))
+    async fn measure(&mut self) -> Measurement {
+        self.step(|it| match it.blocked_measurements.checked_sub(1) {
+            Some(rest) => {
+                it.blocked_measurements = rest;
+                Measurement::Blocked
+            }
+            None => Measurement::Size(it.size),
+        })
     }
 
     fn refresh(&self, running: oneshot::Sender<()>) {
