@@ -1,7 +1,6 @@
 //! A bucket as one user sees it, and the lookup of keys in it.
 
 mod implied;
-mod label;
 mod permissions;
 mod recreation;
 mod remove;

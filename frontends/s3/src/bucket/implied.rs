@@ -9,15 +9,13 @@ use fs::{
     permissions::{ACCESS_ACL, DEFAULT_ACL, SEARCH, WRITE},
 };
 
-use super::{
-    Bucket,
-    label::{LABEL, has_label, label_of},
-    recreation::could_widen_access,
-};
+use super::{Bucket, recreation::could_widen_access};
 use crate::{
     error::{Error, Result},
     node::{Node, is_same_version, raced_unless},
 };
+
+const LABEL: &[u8] = b"user.plumeria.s3.implied";
 
 impl Bucket {
     pub(super) async fn make_implied(&self, parent: &Arc<Node>, name: &str) -> Result<Arc<Node>> {
@@ -65,7 +63,13 @@ impl Bucket {
 /// Whether a gateway has made `directory`, and its owner, mode, quota and attributes are as then.
 async fn is_unchanged(directory: &Node, own: &Attributes) -> Result<bool> {
     let is_initial = |name: &Vec<u8>| [LABEL, ACCESS_ACL, DEFAULT_ACL].contains(&name.as_slice());
-    Ok(has_label(directory, own).await?
+    Ok(directory.xattr(LABEL).await?.is_some_and(|label| label == label_of(own))
         && !directory.has_quota().await?
         && directory.fs.listxattr(own.ino).await?.iter().all(is_initial))
+}
+
+/// The label fits no copy of the directory, and no longer fits after a `chmod` or a `chown`.
+fn label_of(directory: &Attributes) -> Vec<u8> {
+    let Attributes { ino, generation, uid, gid, mode, .. } = directory;
+    format!("{} {generation} {uid} {gid} {mode:o}", ino.0).into_bytes()
 }

@@ -5,14 +5,11 @@
 
 use fs::{
     Attributes,
+    internal::{SETGID, STICKY},
     permissions::{ACCESS_ACL, DEFAULT_ACL, SEARCH, User},
 };
 
-use super::label::has_label;
 use crate::{error::Result, node::Node};
-
-const SETGID: u32 = 0o2000;
-const STICKY: u32 = 0o1000;
 
 /// Entry tags in the Linux encoding of an ACL.
 const OWNING_GROUP: u8 = 0x04;
@@ -76,13 +73,18 @@ pub(crate) async fn could_widen_access(
         return Ok(true);
     }
 
-    let keeps_group = match inherited_group(&above) {
-        Some(gid) => gid == own.gid,
-        // The new directory gets its creator's group. That is no change if the old one did too.
-        None => own.gid == user.gid || has_label(directory, own).await?,
-    };
+    // Otherwise the new directory gets the group of its creator, which may be any.
+    let keeps_group = inherited_group(&above) == Some(own.gid);
+    // A right counts only for those who can search the parent.
+    let outer = Rights::of_mode(above.mode);
+    let is_same_class = above.gid == own.gid && parent.xattr(ACCESS_ACL).await?.is_none();
+    let admits_anyone = (outer.group | outer.other) & SEARCH != 0;
+    let admits_others = if is_same_class { outer.other & SEARCH != 0 } else { admits_anyone };
     if let Some(acl) = new_acl {
-        return Ok(!keeps_group && !ignores_owning_group(&acl));
+        let Rights { group, other } = Rights::of_acl(&acl);
+        let members_gain = admits_anyone && other & !group != 0;
+        let others_gain = admits_others && !ignores_owning_group(&acl);
+        return Ok(!keeps_group && (members_gain || others_gain));
     }
 
     let old = Rights::of_mode(own.mode);
@@ -91,10 +93,5 @@ pub(crate) async fn could_widen_access(
         let either = new.group | new.other;
         new = Rights { group: either, other: either };
     }
-    // A right counts only for those who can search the parent.
-    let outer = Rights::of_mode(above.mode);
-    let is_same_class = above.gid == own.gid && parent.xattr(ACCESS_ACL).await?.is_none();
-    let admits_anyone = (outer.group | outer.other) & SEARCH != 0;
-    let admits_others = if is_same_class { outer.other & SEARCH != 0 } else { admits_anyone };
     Ok(admits_anyone && new.group & !old.group != 0 || admits_others && new.other & !old.other != 0)
 }

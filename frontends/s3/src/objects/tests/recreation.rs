@@ -143,7 +143,7 @@ async fn delete_and_put_never_widen_access() {
         let file = format!("{path}/file");
         let above = volume.mkdir(&parent).await;
         let settings = [100, 30, 15].map(|percent| random.settings(percent));
-        let [maker, deleter, mut writer] = [(); 3].map(|()| random.user());
+        let [maker, deleter, writer] = [(); 3].map(|()| random.user());
 
         settings[0].apply(&volume, above).await;
         let is_implied =
@@ -155,13 +155,6 @@ async fn delete_and_put_never_widen_access() {
         settings[1].apply(&volume, made.ino).await;
         settings[2].apply(&volume, above).await;
 
-        // A default ACL gives its group entry to the creator's group, whichever that is.
-        let gid = fs::path::stat(&volume.mount, &path).await.unwrap().gid;
-        if volume.mount.getxattr(above, DEFAULT_ACL).await.is_ok()
-            && (gid == deleter.gid || is_implied && gid == made.gid)
-        {
-            writer.gid = gid;
-        }
         let before = rights(&volume, &parent, &writer).await;
         key(&deleter).delete(&file).await;
         key(&deleter).delete(&format!("{path}/")).await;
@@ -190,7 +183,6 @@ async fn ordinary_directories_are_deleted() {
         (0o2770, None, 0o007, BOB),
         (0o2775, None, 0o022, BOB),
         (0o775, Some(acl(0o755, team, 7)), 0o022, BOB),
-        (0o770, Some(acl(0o770, team, 7)), 0o022, ALICE),
         (0o2770, Some(acl(0o770, team, 7)), 0o022, BOB),
     ];
     for (number, (mode, default, umask, deleter)) in layouts.into_iter().enumerate() {
@@ -223,6 +215,22 @@ async fn directory_that_admits_fewer_users_than_its_parent_is_not_deleted() {
         let above = Settings { mode: Some(mode), access, ..Settings::default() };
         above.apply(&volume, volume.ino(&parent).await).await;
         s3.delete(&path).await.fails(403, "AccessDenied");
+    }
+}
+
+#[virtual_time]
+#[test]
+async fn directory_stays_if_its_next_group_could_gain_access() {
+    let (volume, s3) = Volume::new().await;
+    let above = volume.mkdir("/team").await;
+    let default = Some(acl(0o770, Some((8, 7, 60)), 7));
+    Settings { mode: Some(0o770), default, ..Settings::default() }.apply(&volume, above).await;
+    // Only Alice's group can enter the parent, so nobody gains if her own directory goes.
+    for (maker, left) in [(ALICE, &[][..]), (0, &["dir"])] {
+        let maker = s3.with_key(user(maker), &[], false);
+        maker.put("/team/dir/file", "").await.ok();
+        maker.delete("/team/dir/file").await.ok();
+        assert_eq!(volume.names("/team").await, left);
     }
 }
 
