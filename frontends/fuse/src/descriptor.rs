@@ -3,11 +3,19 @@
 //! No notification reports that size or lowers it, but `statx` does both. Of a caller's descriptor
 //! only the path is kept, so that the mount does not stay busy.
 
-use std::path::{Path, PathBuf};
+use std::{
+    fmt::Debug,
+    panic::RefUnwindSafe,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use rustix::fs::{AtFlags, CWD, Statx, StatxFlags, statx};
 
-use crate::{Ino, Process, mount_table::MINOR_BITS, walker::OwnThread};
+use crate::{Ino, Process, mount_table::MINOR_BITS};
+
+/// Keeps a file open for as long as it exists.
+pub(crate) trait Owner: Debug + Send + Sync + RefUnwindSafe {}
 
 /// An open file of this mount. All methods may block.
 #[derive(Clone, Debug)]
@@ -16,11 +24,11 @@ pub struct Descriptor {
     connection: u32,
     ino: Ino,
     /// Keeps `path` valid, if the daemon has opened the file itself.
-    _owner: Option<OwnThread>,
+    _owner: Option<Arc<dyn Owner>>,
 }
 
 impl Descriptor {
-    pub(crate) fn own(path: PathBuf, connection: u32, ino: Ino, owner: OwnThread) -> Self {
+    pub(crate) fn own(path: PathBuf, connection: u32, ino: Ino, owner: Arc<dyn Owner>) -> Self {
         Self { path, connection, ino, _owner: Some(owner) }
     }
 

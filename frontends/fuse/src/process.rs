@@ -138,8 +138,11 @@ impl Process {
 
     /// Whether the thread belongs to the daemon. Fallback: no.
     #[must_use]
+    #[expect(unsafe_code, reason = "rustix has no tgkill")]
     pub fn is_daemon(self) -> bool {
-        Task::own().thread(self.thread).directory().exists()
+        // `/proc` may be that of another PID namespace.
+        // SAFETY: the arguments are numbers, and signal 0 only tests whether the thread exists.
+        unsafe { libc::syscall(libc::SYS_tgkill, std::process::id(), self.thread, 0) == 0 }
     }
 
     /// Whether a signal is terminating the thread. Fallback: no.

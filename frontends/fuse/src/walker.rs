@@ -23,9 +23,8 @@ use rustix::{
 use tokio::sync::oneshot;
 use world::{Wall, World, internal::procfs::Task};
 
-use self::opener::Opener;
 pub use self::opener::{Route, WalkedInode};
-pub(crate) use self::own_thread::OwnThread;
+use self::{opener::Opener, own_thread::OwnThread};
 use crate::{Descriptor, Process, own_mount::OwnMount, process, root::Root};
 
 /// A thread waits for a lock of the kernel if it is blocked at this many checks in a row.
@@ -50,7 +49,7 @@ impl Relay {
         self.thread.call(move |opener| {
             let (opened, path) = opener.open(&mount_point, &inode)?;
             opener.kept = Some(opened);
-            Ok(Descriptor::own(path, opener.connection, inode.ino, thread))
+            Ok(Descriptor::own(path, opener.connection, inode.ino, Arc::new(thread)))
         })
     }
 }

@@ -264,6 +264,8 @@ def old_owner_wins_no_race(a, b, _):
         path = f"{b}/{number}"
         make(path, is_directory)
         descriptor = os.open(path, os.O_RDONLY if is_directory else os.O_RDWR)
+        # This expires a directory's name, so the daemon's own call must look it up.
+        os.chmod(descriptor, 0o775)
         os.chown(f"{a}/{number}", NEW, -1)
         writer = not is_directory and spawn(keep_writing, descriptor)
         try:

@@ -9,12 +9,15 @@
 use std::{io, sync::mpsc};
 
 use super::opener::Opener;
+use crate::descriptor::Owner;
 
 type Call = Box<dyn FnOnce(&mut Opener) + Send>;
 
 /// The thread ends with the last clone.
 #[derive(Clone, Debug)]
-pub(crate) struct OwnThread(mpsc::Sender<Call>);
+pub(super) struct OwnThread(mpsc::Sender<Call>);
+
+impl Owner for OwnThread {}
 
 impl OwnThread {
     pub(super) fn start(mut opener: Opener) -> io::Result<Self> {
