@@ -34,6 +34,11 @@ bugs! {
         "the size grows before the kernel has zeroed the rest of the last page",
         Test("late_zeroing_hits_no_data")
     ),
+    RefreshRaisesSize(
+        "refresh-raises-size",
+        "the GETATTR that is to lower the kernel's size raises it past an invalid range",
+        Test("refresh_raises_no_size_past_an_invalid_range")
+    ),
     WriteAppliedAtOnce(
         "write-applied-at-once",
         "a READ gets padding below the size that an answered write will set",

@@ -14,7 +14,7 @@
 //! | [`stale_retries`] | Letting the kernel's one retry after `ESTALE` succeed |
 //! | [`pages`] | The six rules for sizes and pages |
 //! | [`rights`] | Checking again what the kernel has allowed by old attributes |
-//! | [`replies`] | The lifetimes in each reply, and the removal of changed names |
+//! | [`replies`] | The lifetimes in each reply, the removal of changed names, and the daemon's own calls |
 //! | [`invalidate`] | Emptying the caches when a lock is revoked |
 //!
 //! `tests` runs all of them against a model of the kernel.

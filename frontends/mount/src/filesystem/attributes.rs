@@ -51,11 +51,12 @@ impl MountedFs {
             }
             inode.file.is_lowering
         });
-        // A READ that lowers the kernel's size waits for this reply, which must not wait for its pages.
         let may_be_daemon = |kernel: &Notifier| {
             kernel.is_daemon(process) || kernel.abilities().has_foreign_ids && handle.is_none()
         };
-        if !(is_lowering == Some(true) && self.kernel.notifier.get().is_some_and(may_be_daemon)) {
+        if is_lowering == Some(true) && self.kernel.notifier.get().is_some_and(may_be_daemon) {
+            Box::pin(self.pages.announce_unless_lower(&mut entry)).await;
+        } else {
             self.pages.announce(&mut entry).await;
         }
         Ok(entry)

@@ -32,6 +32,7 @@ pub(crate) struct PageCache {
     kernel: Arc<Kernel>,
     pub(crate) in_flight: Arc<InFlightIo>,
     pub(crate) size_hints: Arc<SizeHints>,
+    probes: read::Probes,
 }
 
 impl PageCache {
@@ -48,6 +49,7 @@ impl PageCache {
             kernel: Arc::clone(kernel),
             in_flight: Arc::new(InFlightIo::new(fuse::page_size())),
             size_hints: Arc::new(SizeHints::new(Arc::clone(lookups))),
+            probes: read::Probes::default(),
         }
     }
 

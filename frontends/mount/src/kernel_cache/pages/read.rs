@@ -2,20 +2,20 @@
 //! because the kernel would return its padding as data. The kernel lowers its size at a short READ
 //! by itself, but not if an invalidation or a write overlaps that READ.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use fuse::{Errno, Ino, Process, Result};
+use parking_lot::Mutex;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use super::PageCache;
 use crate::{
     bug::InternalBug,
-    convert::ino_in,
+    convert::{ino_in, ino_out},
     descriptors::OpenFile,
     kernel_cache::{
         in_flight::{IoKind, Range},
-        inodes::LookupCounts,
         kernel::{Measurement, SizeProbe},
         timing::MAX_LOWERING_ATTEMPTS,
     },
@@ -26,19 +26,25 @@ const LOWERING_PAUSE: Duration = Duration::from_millis(1);
 /// A refresh that has not returned after this many attempts is waiting for a page.
 const ATTEMPTS_PER_REFRESH: u32 = 50;
 
+/// The probe of each file whose size a READ is lowering.
+pub(super) type Probes = Mutex<BTreeMap<Ino, Arc<tokio::sync::Mutex<Box<dyn SizeProbe>>>>>;
+
 /// The one READ of a file that lowers the kernel's size. Replies to writes wait meanwhile.
 struct Lowering<'a> {
-    lookups: &'a LookupCounts,
+    cache: &'a PageCache,
     ino: Ino,
-    probe: Option<Box<dyn SizeProbe>>,
     /// The end of the latest refresh, and the attempt that started it.
     refresh: Option<(oneshot::Receiver<()>, u32)>,
 }
 
 impl<'a> Lowering<'a> {
-    fn begin(lookups: &'a LookupCounts, ino: Ino) -> Option<Self> {
-        let is_taken = lookups.with(ino, |it| std::mem::replace(&mut it.file.is_lowering, true))?;
-        (!is_taken).then(|| Self { lookups, ino, probe: None, refresh: None })
+    fn begin(cache: &'a PageCache, ino: Ino, reader: Process) -> Option<Self> {
+        if cache.lookups.with(ino, |it| std::mem::replace(&mut it.file.is_lowering, true))? {
+            return None;
+        }
+        let probe = cache.size_probe(reader, ino).map(|it| (ino, Arc::new(it.into())));
+        cache.probes.lock().extend(probe);
+        Some(Self { cache, ino, refresh: None })
     }
 
     fn is_refreshing(&mut self, attempt: u32) -> bool {
@@ -50,8 +56,9 @@ impl<'a> Lowering<'a> {
 
 impl Drop for Lowering<'_> {
     fn drop(&mut self) {
-        self.lookups.with(self.ino, |inode| inode.file.is_lowering = false);
-        self.lookups.changed.notify_waiters();
+        self.cache.probes.lock().remove(&self.ino);
+        self.cache.lookups.with(self.ino, |inode| inode.file.is_lowering = false);
+        self.cache.lookups.changed.notify_waiters();
     }
 }
 
@@ -105,7 +112,7 @@ impl PageCache {
     ) -> Result<Vec<Bytes>> {
         let (clock, mut lowering) = (&self.world.clock, None);
         for attempt in 0..MAX_LOWERING_ATTEMPTS {
-            lowering = lowering.or_else(|| Lowering::begin(&self.lookups, ino));
+            lowering = lowering.or_else(|| Lowering::begin(self, ino, process));
             if lowering.is_some() {
                 self.lookups.with(ino, |inode| inode.file.begin_measurement(clock.now()));
             }
@@ -117,7 +124,7 @@ impl PageCache {
             let is_lowered = || self.lookups.with(ino, |inode| inode.file.max_size()) <= Some(end);
             let was_lowered = is_lowered();
             if let Some(lowering) = &mut lowering {
-                self.lower_size(lowering, end, process, attempt).await;
+                self.lower_size(lowering, end, attempt).await;
             }
             if was_lowered || !is_lowered() {
                 clock.sleep(LOWERING_PAUSE).await;
@@ -128,27 +135,39 @@ impl PageCache {
     }
 
     /// Measures the kernel's size, and has the kernel fetch it again if it is beyond `end`.
-    async fn lower_size(&self, lowering: &mut Lowering<'_>, end: u64, by: Process, attempt: u32) {
+    async fn lower_size(&self, lowering: &mut Lowering<'_>, end: u64, attempt: u32) {
         self.size_hints.wait_for_pending().await;
         let ino = lowering.ino;
-        if lowering.probe.is_none() {
-            lowering.probe = self.size_probe(by, ino);
-        }
-        let Some(probe) = &mut lowering.probe else { return self.assume_lowered(ino, end) };
+        let probe = self.probes.lock().get(&ino).cloned();
+        let Some(probe) = probe else { return self.assume_lowered(ino, end) };
+        let mut probe = probe.lock().await;
         let size = match probe.measure().await {
             Measurement::Size(size) if !InternalBug::ShortReadTrusted.is_enabled() => size,
             Measurement::Blocked => return,
             _ => return self.assume_lowered(ino, end),
         };
         self.lookups.with(ino, |inode| inode.file.finish_measurement(end.max(size)));
-        if size > end
-            && !lowering.is_refreshing(attempt)
-            && let Some(probe) = &lowering.probe
-        {
+        if size > end && !lowering.is_refreshing(attempt) {
             let (running, done) = oneshot::channel();
             probe.refresh(running);
             lowering.refresh = Some((done, attempt));
         }
+    }
+
+    /// As [`PageCache::announce`], for a GETATTR that a lowering READ may be waiting for. If the
+    /// reply cannot raise the kernel's size, it does not wait for that READ's pages.
+    pub(crate) async fn announce_unless_lower(&self, entry: &mut fs::Entry) {
+        let fs::Attributes { ino, size, .. } = entry.attributes;
+        let probe = self.probes.lock().get(&ino_out(ino)).cloned();
+        // The kernel discards the reply if its size has changed since the request.
+        if let Some(probe) = probe
+            && let Measurement::Size(known) = probe.lock().await.measure().await
+            && (size <= known || InternalBug::RefreshRaisesSize.is_enabled())
+        {
+            entry.valid_until = self.world.clock.now();
+            return;
+        }
+        self.announce(entry).await;
     }
 
     /// Without a measurement, only the short reply can lower the size.

@@ -53,6 +53,8 @@ pub(super) struct Cache {
     pub(super) writes_drop_pages: bool,
     /// Milliseconds between waiting for the last page and zeroing its rest, for any thread.
     pub(super) stall_before_zeroing: u64,
+    /// Milliseconds between a measurement of the size and its result.
+    pub(super) stall_after_measuring: u64,
     pub(super) hides_callers: bool,
     /// Whether the daemon cannot open the file itself.
     pub(super) is_unreachable: bool,

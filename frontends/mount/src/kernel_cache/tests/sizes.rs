@@ -109,6 +109,29 @@ async fn zeroing_behind_a_queued_read_hits_no_data() {
     .await;
 }
 
+/// The file shrinks twice, and grows again before the daemon's own GETATTR.
+#[virtual_time]
+#[test]
+async fn refresh_raises_no_size_past_an_invalid_range() {
+    check(100, async |it, reader, _| {
+        it.truncate_elsewhere(60).await;
+        it.kernel.step(|cache| {
+            (cache.stall_before_zeroing, cache.blocked_measurements) = (5, 1000);
+            cache.stall_after_measuring = 30;
+        });
+        let change = async {
+            it.truncate_elsewhere(40).await;
+            pause(10).await;
+            it.kernel.step(|cache| cache.blocked_measurements = 0);
+            after(10, it.append_elsewhere(50)).await;
+        };
+        let read = it.kernel.read(reader, Stalls { after_reply: 5, ..PROMPT });
+        let discard = async { it.kernel.expire_attributes(it.kernel.ino) };
+        join!(read, after(2, discard), after(20, it.kernel.stat(PROMPT)), after(30, change));
+    })
+    .await;
+}
+
 #[virtual_time]
 #[test]
 async fn late_write_reply_exposes_no_padding() {

@@ -15,7 +15,7 @@ use fuse::{
 use tokio::sync::{oneshot, watch};
 use world::{Time, Wall};
 
-use super::{Model, Stalls, process};
+use super::{Model, Stalls, pause, process};
 use crate::kernel_cache::kernel::{Abilities, Alias, Connection, Measurement, SizeProbe};
 
 const DAEMON: u32 = 0;
@@ -123,13 +123,17 @@ impl Connection for Model {
 #[async_trait]
 impl SizeProbe for Arc<Model> {
     async fn measure(&mut self) -> Measurement {
-        self.step(|it| match it.blocked_measurements.checked_sub(1) {
+        let measured = self.step(|it| match it.blocked_measurements.checked_sub(1) {
             Some(rest) => {
                 it.blocked_measurements = rest;
                 Measurement::Blocked
             }
             None => Measurement::Size(it.size),
-        })
+        });
+        if measured != Measurement::Blocked {
+            pause(self.step(|it| std::mem::take(&mut it.stall_after_measuring))).await;
+        }
+        measured
     }
 
     fn refresh(&self, running: oneshot::Sender<()>) {
