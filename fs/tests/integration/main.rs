@@ -35,7 +35,6 @@ mod reconnect;
 mod recovery;
 mod repair;
 mod restore;
-mod reused_numbers;
 mod salvage;
 mod slow_commit;
 mod snapshot_names;
