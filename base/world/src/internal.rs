@@ -13,6 +13,7 @@ use std::{
 pub use macros::compile_once;
 
 pub use crate::backoff::Backoff;
+pub use crate::budget::Budget;
 pub use crate::real::{
     known_hosts::keep_known_hosts_in,
     used_files::UsedFiles,

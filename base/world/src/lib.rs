@@ -22,6 +22,7 @@ pub mod testing;
 pub mod watch;
 
 mod backoff;
+mod budget;
 mod compat;
 mod procfs;
 mod real;
@@ -74,7 +75,7 @@ impl World {
     pub fn real() -> Self {
         Self {
             clock: Arc::new(real::clock::RealClock),
-            net: Arc::new(real::net::RealNet),
+            net: Arc::new(real::net::RealNet::default()),
             disk: Arc::new(real::disk::RealDisk { private: false }),
             tasks: Arc::new(real::task::RealTasks::current()),
             dice: Arc::new(real::rng::RealRng),

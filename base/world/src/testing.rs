@@ -2,6 +2,7 @@
 
 mod clock;
 mod disk;
+pub(crate) mod link;
 pub(crate) mod net;
 pub(crate) mod rng;
 pub(crate) mod simulate;

@@ -17,7 +17,8 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
 use super::{descriptors, resolve};
 use crate::net::{Address, Listener, Net, Stream};
 
-pub(crate) struct RealNet;
+#[derive(Default)]
+pub(crate) struct RealNet(crate::budget::Budget);
 
 /// An outgoing connection fails when the peer's kernel has acknowledged nothing for this long. TCP
 /// doubles its pause after each retransmission, so an older connection could stay silent long after
@@ -112,6 +113,10 @@ impl Net for RealNet {
 
     fn extension(&self) -> Option<&dyn std::any::Any> {
         None
+    }
+
+    fn budget(&self) -> Option<&crate::budget::Budget> {
+        Some(&self.0)
     }
 }
 

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 use tokio::{io::DuplexStream, sync::mpsc};
 
-use crate::{Address, Listener, Net, Stream};
+use crate::{Address, Listener, Net, Stream, budget::Budget};
 
 /// The connections that can wait for an accept.
 const BACKLOG: usize = 1024;
@@ -14,14 +14,17 @@ const BACKLOG: usize = 1024;
 const BUFFER_BYTES: usize = 256 << 10;
 const FIRST_FREE_PORT: u16 = 32_768;
 
-/// Closed listeners stay in the map, so that no port is chosen twice.
 #[derive(Default)]
-pub(crate) struct MemoryNet(Mutex<BTreeMap<Address, mpsc::Sender<DuplexStream>>>);
+pub(crate) struct MemoryNet {
+    /// Closed listeners stay, so that no port is chosen twice.
+    listeners: Mutex<BTreeMap<Address, mpsc::Sender<DuplexStream>>>,
+    budget: Budget,
+}
 
 #[async_trait]
 impl Net for MemoryNet {
     async fn listen(&self, address: &Address) -> io::Result<Box<dyn Listener>> {
-        let mut listeners = self.0.lock();
+        let mut listeners = self.listeners.lock();
         let address = match address.port() {
             Some(0) => address.with_port(FIRST_FREE_PORT + listeners.len() as u16),
             _ => address.clone(),
@@ -35,11 +38,15 @@ impl Net for MemoryNet {
     }
 
     async fn connect(&self, address: &Address) -> io::Result<Box<dyn Stream>> {
-        let listener = self.0.lock().get(address).cloned();
+        let listener = self.listeners.lock().get(address).cloned();
         let listener = listener.ok_or(io::ErrorKind::ConnectionRefused)?;
         let (client, server) = tokio::io::duplex(BUFFER_BYTES);
         listener.send(server).await.map_err(|_| io::ErrorKind::ConnectionRefused)?;
         Ok(Box::new(client))
+    }
+
+    fn budget(&self) -> Option<&Budget> {
+        Some(&self.budget)
     }
 }
 
