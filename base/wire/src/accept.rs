@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use world::{Listener, Stream, Time, World};
 
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A pending connection is not evicted before this age, so that a burst of connections cannot
 /// evict a client whose handshake has arrived but is still unread.
 const MIN_PENDING_AGE: Duration = Duration::from_millis(250);

@@ -16,9 +16,11 @@ mod client;
 mod connection;
 mod extension;
 pub(crate) mod frame;
+mod progress;
 mod serve;
 
 pub use client::Client;
+pub(crate) use client::Limit;
 pub use extension::{Extended, Extension};
 pub use frame::{FRAME_LIMIT, Message};
 pub use serve::serve;

@@ -1,19 +1,22 @@
 //! The gRPC client side: channels that connect through the `World` and send the caller's identity,
 //! and unary calls with a deadline.
 
-use std::{fmt, time::Duration};
+use std::{fmt, sync::Arc, time::Duration};
 
 use hyper_util::rt::TokioIo;
+use tokio::sync::{Mutex, oneshot};
 use tonic::{
     Request, Response, Status,
     metadata::{Ascii, MetadataValue},
     service::{Interceptor, interceptor::InterceptedService},
     transport::Endpoint,
 };
-use world::{Address, Time, World};
+use world::{Address, Stream, Time, World};
 
 use crate::{
-    error::{ConnectError, Error},
+    accept::HANDSHAKE_TIMEOUT,
+    connector::Connector,
+    error::{ConnectError, Error, Happened},
     identity::{Identity, Role},
     routes::PEER_HEADER,
     tls,
@@ -66,21 +69,19 @@ pub fn channel(world: &World, me: Identity, address: &Address) -> Channel {
 #[must_use]
 pub fn channel_to(world: &World, me: Identity, address: &Address, role: Role) -> Channel {
     let (world, target) = (world.clone(), address.clone());
-    let mut is_reconnection = false;
+    // A caller tries another server at once if this one is absent.
+    let connector = Connector::new(&world, (target.clone(), me.cluster, role), Duration::ZERO);
+    let (connector, mut is_reconnection) = (Arc::new(Mutex::new(connector)), false);
     let connector = tower::service_fn(move |_: http::Uri| {
         // A path that loses only large packets admits each new connection.
         if std::mem::replace(&mut is_reconnection, true) {
             tls::suspect_path(&world, &target);
         }
-        let (world, target) = (world.clone(), target.clone());
-        async move {
-            let connected = tls::connect(&world, &target, me.cluster, role).await;
-            connected.map(|(stream, _)| TokioIo::new(stream)).map_err(ConnectError)
-        }
+        let (world, connector) = (world.clone(), Arc::clone(&connector));
+        async move { connect(&world, &connector).await.map(TokioIo::new).map_err(ConnectError) }
     });
     // The URI only supplies the `:authority` header; the connector has the real address.
     let channel = Endpoint::from_static("http://plumeria")
-        .connect_timeout(Duration::from_secs(3))
         .http2_keep_alive_interval(Duration::from_secs(10))
         .keep_alive_timeout(Duration::from_secs(10))
         .keep_alive_while_idle(true)
@@ -90,6 +91,38 @@ pub fn channel_to(world: &World, me: Identity, address: &Address, role: Role) ->
         .connect_with_connector_lazy(connector);
     let header = MetadataValue::try_from(me.to_header()).expect("digits, letters and slashes only");
     InterceptedService::new(channel, IdentityInterceptor(header))
+}
+
+/// Connects in a task, because tonic polls this only while a call is waiting.
+async fn connect(
+    world: &World,
+    connector: &Arc<Mutex<Connector>>,
+) -> Result<Box<dyn Stream>, Error> {
+    loop {
+        let result = Arc::new(parking_lot::Mutex::new(None));
+        let (mut sender, is_done) = oneshot::channel();
+        let (clock, connector, slot) =
+            (Arc::clone(&world.clock), Arc::clone(connector), Arc::downgrade(&result));
+        world.spawn("grpc handshake", async move {
+            let attempt = async {
+                connector.lock().await.connect(|(stream, _)| std::future::ready(Ok(stream))).await
+            };
+            let connected = tokio::select! {
+                biased;
+                () = sender.closed() => return,
+                connected = attempt => connected,
+            };
+            slot.upgrade().inspect(|slot| *slot.lock() = Some(connected));
+            let _ = sender.send(());
+            // A later call must get neither an old error, nor a connection that the server has closed.
+            clock.sleep(HANDSHAKE_TIMEOUT / 2).await;
+            slot.upgrade().inspect(|slot| *slot.lock() = None);
+        });
+        is_done.await.map_err(|_| Error::Deadline { happened: Happened::No })?;
+        if let Some(connected) = result.lock().take() {
+            return connected;
+        }
+    }
 }
 
 /// Makes the call `make(request)` and waits for its reply until `deadline`. The server receives the

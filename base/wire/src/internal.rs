@@ -2,11 +2,29 @@
 
 use std::time::Duration;
 
-use world::{Address, World};
+use world::{Address, Time, World};
 
 pub use crate::auth::denial::is_revocation;
 pub use crate::http::{HttpOptions, serve_http};
-use crate::tls::{self, Route};
+use crate::{
+    Error,
+    bulk::{Client, Limit, Message},
+    tls::{self, Route},
+};
+
+/// As [`Client::call`] or [`Client::call_checksummed`]. The time in which the connection moves bytes,
+/// or answers earlier calls, does not count towards `deadline`.
+///
+/// # Errors
+/// As for [`Client::call`].
+pub async fn call_patiently(
+    client: &Client,
+    request: Message,
+    deadline: Time,
+    is_checksummed: bool,
+) -> Result<Message, Error> {
+    client.send(request, (deadline, Limit::IdleTime), is_checksummed).await
+}
 
 /// How connections avoid a fault of the direct path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -18,6 +18,7 @@ pub mod auth;
 pub mod bulk;
 mod channel;
 mod compat;
+mod connector;
 mod error;
 #[doc(hidden)]
 pub mod fuzz;

@@ -25,7 +25,7 @@ pub struct Versions {
 
 /// The versions of this release. A message or format change that the previous release cannot read
 /// must raise `newest`, once per release. `oldest` stays, because released data must keep opening.
-pub const VERSIONS: Versions = Versions { oldest: Version(4), newest: Version(7) };
+pub const VERSIONS: Versions = Versions { oldest: Version(4), newest: Version(8) };
 
 impl Versions {
     /// Returns whether `version` is supported.

@@ -12,15 +12,16 @@ use std::{
 
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
-use world::{Address, Time, World, internal::Backoff};
+use world::{Address, Elapsed, Time, World};
 
 use super::{
-    connection::{Permits, Reader, Writer, send_control},
+    connection::{Permits, Reader, Writer, send_control, split},
     frame::{FRAME_LIMIT, FrameType, Header, Hello, Message},
     serve::{PERMIT_BYTES, permits_for},
 };
 use crate::{
     auth::Principal,
+    connector::{Connected, Connector},
     error::{Error, Happened},
     identity::{Identity, Role},
     shutdown::{AbortableStream, Shutdown},
@@ -28,12 +29,19 @@ use crate::{
     version::Version,
 };
 
-/// The timeout for connecting, including the handshake.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// With calls in flight, one interval without a frame triggers a ping, and a second one closes the
+/// With calls in flight, one interval without progress triggers a ping, and a second one closes the
 /// connection.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(250));
+/// The longest pause between two attempts to reach an absent server.
+const MAX_PAUSE: Duration = Duration::from_millis(250);
+
+/// What the deadline of a call limits.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Limit {
+    AllTime,
+    /// Only the time in which the connection makes no progress.
+    IdleTime,
+}
 
 /// A client of one bulk server. Cheap to clone; clones share the connection.
 #[derive(Clone)]
@@ -45,13 +53,11 @@ struct Shared {
     address: Address,
     connection: Mutex<Option<Arc<Connection>>>,
     /// Held while connecting, so that only one attempt runs at a time.
-    attempt: tokio::sync::Mutex<ConnectState>,
+    attempt: Arc<tokio::sync::Mutex<ConnectState>>,
 }
 
-#[derive(Default)]
 struct ConnectState {
-    backoff: Option<Backoff>,
-    not_before: Time,
+    connector: Connector,
     /// The time and error of the last failed attempt.
     failed: Option<(Time, Error)>,
 }
@@ -81,6 +87,7 @@ struct Calls {
 
 struct Call {
     reply: oneshot::Sender<Result<Message, Error>>,
+    sent: Time,
     /// Released with the reply, not at the deadline, because the server still holds the request.
     _credit: OwnedSemaphorePermit,
 }
@@ -89,12 +96,14 @@ impl Client {
     /// Creates a client of the server at `address`, which connects at the first call.
     #[must_use]
     pub fn new(world: &World, me: Identity, address: Address) -> Self {
+        let connector =
+            Connector::new(world, (address.clone(), me.cluster, Role::Block), MAX_PAUSE);
         Self(Arc::new(Shared {
             world: world.clone(),
             me,
             address,
             connection: Mutex::new(None),
-            attempt: tokio::sync::Mutex::default(),
+            attempt: Arc::new(ConnectState { connector, failed: None }.into()),
         }))
     }
 
@@ -110,7 +119,7 @@ impl Client {
     /// # Errors
     /// [`Error::happened`] says whether the server may have executed the request.
     pub async fn call(&self, request: Message, deadline: Time) -> Result<Message, Error> {
-        self.send(request, deadline, false).await
+        self.send(request, (deadline, Limit::AllTime), false).await
     }
 
     /// As [`Client::call`], for a request whose head holds checksums of its body that the service
@@ -123,13 +132,13 @@ impl Client {
         request: Message,
         deadline: Time,
     ) -> Result<Message, Error> {
-        self.send(request, deadline, true).await
+        self.send(request, (deadline, Limit::AllTime), true).await
     }
 
-    async fn send(
+    pub(crate) async fn send(
         &self,
         request: Message,
-        deadline: Time,
+        (mut deadline, limit): (Time, Limit),
         is_checksummed: bool,
     ) -> Result<Message, Error> {
         let world = &self.0.world;
@@ -138,7 +147,11 @@ impl Client {
         if remaining.is_zero() {
             return Err(Error::Deadline { happened: Happened::No });
         }
-        let milliseconds = u32::try_from(remaining.as_millis()).unwrap_or(0).max(1);
+        // The server would also count the time in which the request is on its way.
+        let milliseconds = match limit {
+            Limit::AllTime => u32::try_from(remaining.as_millis()).unwrap_or(0).max(1),
+            Limit::IdleTime => 0,
+        };
         let size = request.head.len() + request.body.len();
         if size > FRAME_LIMIT as usize {
             return Err(Error::TooLarge { size: size as u64, limit: u64::from(FRAME_LIMIT) });
@@ -159,7 +172,11 @@ impl Client {
                 Ok(credit) => Ok(credit),
                 Err(_) => {
                     let wait = connection.credits.clone().acquire_many_owned(need);
-                    world.until(deadline, wait).await.map_err(timed_out)?
+                    let credit = connection.wait(world, (deadline, limit), wait).await;
+                    if limit == Limit::IdleTime {
+                        deadline = world.clock.now() + remaining;
+                    }
+                    credit.map_err(timed_out)?
                 }
             };
             // The semaphore is closed if the connection was lost before anything was sent.
@@ -173,7 +190,7 @@ impl Client {
             let calls = connection.calls.lock().in_flight.len();
             connection.writer.dispatch(calls);
             let reply = tls::suspect_if_slow(world, &self.0.address, reply);
-            return match world.until(deadline, reply).await {
+            return match connection.wait(world, (deadline, limit), reply).await {
                 Ok(Ok(reply)) => reply,
                 Ok(Err(_)) => Err(Error::lost(&self.0.address, "the connection was dropped")),
                 Err(elapsed) => Err(elapsed.into()),
@@ -192,7 +209,7 @@ impl Client {
     async fn connect(&self) -> Result<Arc<Connection>, Error> {
         let shared = &self.0;
         let started_at = shared.world.clock.now();
-        let mut attempt = shared.attempt.lock().await;
+        let mut attempt = Arc::clone(&shared.attempt).lock_owned().await;
         if let Some(connection) = self.current() {
             return Ok(connection);
         }
@@ -201,58 +218,48 @@ impl Client {
         if let Some((_, error)) = attempt.failed.as_ref().filter(|(when, _)| *when > started_at) {
             return Err(error.clone());
         }
-        shared.world.clock.sleep_until(attempt.not_before).await;
-        let deadline = shared.world.clock.now() + CONNECT_TIMEOUT;
-        let result = shared.world.until(deadline, shared.handshake()).await.unwrap_or_else(|_| {
-            Err(Error::unreachable(&shared.address, "the handshake timed out after 3 s"))
+        let (sender, connected) = oneshot::channel();
+        let own = Arc::clone(shared);
+        shared.world.spawn("bulk handshake", async move {
+            let result = attempt.connector.connect(|connected| own.greet(connected)).await;
+            attempt.failed =
+                result.as_ref().err().map(|error| (own.world.clock.now(), error.clone()));
+            *own.connection.lock() = result.as_ref().ok().cloned();
+            // The caller may have timed out.
+            let _ = sender.send(result);
         });
-        match result {
-            Ok(connection) => {
-                *attempt = ConnectState::default();
-                *shared.connection.lock() = Some(connection.clone());
-                Ok(connection)
-            }
-            Err(error) => {
-                let pause = attempt.backoff.get_or_insert(BACKOFF).next_pause(shared.world.rng());
-                let now = shared.world.clock.now();
-                attempt.not_before = now + pause;
-                attempt.failed = Some((now, error.clone()));
-                Err(error)
-            }
-        }
+        let stopped = |_| Err(Error::unreachable(&shared.address, "the process is stopping"));
+        connected.await.unwrap_or_else(stopped)
+    }
+}
+
+/// Closes a connection whose handshake has failed or timed out.
+struct CloseOnDrop(Option<Arc<Writer>>);
+
+impl Drop for CloseOnDrop {
+    fn drop(&mut self) {
+        self.0.take().inspect(|writer| writer.close());
     }
 }
 
 impl Shared {
-    async fn handshake(&self) -> Result<Arc<Connection>, Error> {
+    async fn greet(&self, (stream, server): Connected) -> Result<Arc<Connection>, Error> {
         let failed = |error: std::io::Error| Error::unreachable(&self.address, &error);
-        let (stream, server) =
-            tls::connect(&self.world, &self.address, self.me.cluster, Role::Block).await?;
         let (shutdown, shutdown_signal) = watch::channel(Shutdown::No);
-        let (reading, writing) = tokio::io::split(AbortableStream::new(stream, shutdown_signal));
-        let writer = Writer::start(&self.world, writing);
-        let mut reader = Reader::new(reading);
+        let (mut reader, writer) =
+            split(&self.world, AbortableStream::new(stream, shutdown_signal));
+        let mut unfinished = CloseOnDrop(Some(Arc::clone(&writer)));
         send_control(
             &writer,
             FrameType::Hello,
             0,
             Hello { identity: self.me, window: 0 }.encode(),
         )?;
-        let reply = reader.handshake_frame().await;
-        let negotiated = reply
-            .map_err(failed)
-            .and_then(|(header, message)| self.read_welcome(&header, &message, server.as_deref()));
-        let window = match negotiated {
-            Ok((version, window)) => {
-                writer.set_version(version);
-                reader.set_version(version);
-                window
-            }
-            Err(error) => {
-                writer.close();
-                return Err(error);
-            }
-        };
+        let (header, message) = reader.handshake_frame().await.map_err(failed)?;
+        let (version, window) = self.read_welcome(&header, &message, server.as_deref())?;
+        writer.set_version(version);
+        reader.set_version(version);
+        unfinished.0 = None;
         let connection = Arc::new(Connection {
             address: self.address.clone(),
             writer,
@@ -309,17 +316,30 @@ impl Drop for Shared {
 }
 
 impl Connection {
+    async fn wait<F: Future>(
+        &self,
+        world: &World,
+        (deadline, limit): (Time, Limit),
+        work: F,
+    ) -> Result<F::Output, Elapsed> {
+        match limit {
+            Limit::AllTime => world.until(deadline, work).await,
+            Limit::IdleTime => self.writer.progress().wait(world, deadline, work).await,
+        }
+    }
+
     fn register_call(
         &self,
         credit: OwnedSemaphorePermit,
     ) -> Option<(u64, oneshot::Receiver<Result<Message, Error>>)> {
         let id = self.next_id.fetch_add(1, Relaxed);
         let (reply, receiver) = oneshot::channel();
+        let sent = self.writer.progress().now();
         let mut calls = self.calls.lock();
         if calls.lost.is_some() {
             return None;
         }
-        calls.in_flight.insert(id, Call { reply, _credit: credit });
+        calls.in_flight.insert(id, Call { reply, sent, _credit: credit });
         Some((id, receiver))
     }
 
@@ -337,6 +357,11 @@ impl Connection {
     async fn read(&self, reader: &mut Reader) -> std::io::Result<bool> {
         let Some(header) = reader.header(FRAME_LIMIT).await? else { return Ok(false) };
         self.received.fetch_add(1, Relaxed);
+        // Every other call was waiting behind the oldest one.
+        let oldest = self.calls.lock().in_flight.first_key_value().map(|(id, it)| (*id, it.sent));
+        if let Some((_, sent)) = oldest.filter(|(id, _)| *id == header.id) {
+            self.writer.progress().record(sent, 0);
+        }
         let message = reader.message(&header).await?;
         let result = match header.frame {
             FrameType::Reply => Ok(message),
@@ -374,14 +399,14 @@ impl Connection {
 
     /// Closes the connection if calls are in flight and the server does not even reply to a ping.
     async fn keepalive(&self, world: &World) {
-        let (mut seen, mut pinged) = (0, false);
+        let (mut seen, mut pinged) = (Default::default(), false);
         loop {
             let mut shutdown = self.shutdown.subscribe();
             let ended = shutdown.wait_for(|stop| *stop == Shutdown::Now);
             if world.until(world.clock.now() + KEEPALIVE_INTERVAL, ended).await.is_ok() {
                 return;
             }
-            let received = self.received.load(Relaxed);
+            let received = (self.received.load(Relaxed), self.writer.progress().moved());
             let waiting = !self.calls.lock().in_flight.is_empty();
             if received != seen || !waiting {
                 (seen, pinged) = (received, false);

@@ -23,9 +23,12 @@ use tokio::{
     sync::OwnedSemaphorePermit,
     task::yield_now,
 };
-use world::{World, buffer};
+use world::{Time, World, buffer};
 
-use super::frame::{FrameType, HANDSHAKE, HEADER_SIZE, Header, Message};
+use super::{
+    frame::{FrameType, HANDSHAKE, HEADER_SIZE, Header, Message},
+    progress::{MIN_PROGRESS_BYTES, Progress},
+};
 use crate::{error::Error, shutdown::AbortableStream, version::Version};
 
 /// The size of the header read buffer. Payloads are read into their own buffers.
@@ -67,6 +70,8 @@ struct Queue {
 struct Sink {
     stream: WriteHalf<AbortableStream>,
     writing: VecDeque<Buffer>,
+    /// Since when the socket has been full, and the bytes written by then.
+    blocked: Option<(Time, u64)>,
 }
 
 /// The write half.
@@ -77,20 +82,36 @@ pub(crate) struct Writer {
     bytes_written: AtomicU64,
     /// The frame version: `HANDSHAKE` at first, then the negotiated one.
     version: AtomicU16,
+    progress: Arc<Progress>,
 }
 
 /// The connection is closed: the frame was not sent.
 #[derive(Debug)]
 pub(crate) struct Closed;
 
+/// Starts to use `stream`.
+pub(crate) fn split(world: &World, stream: AbortableStream) -> (Reader, Arc<Writer>) {
+    let ((reading, writing), progress) = (tokio::io::split(stream), Progress::new(world));
+    (Reader::new(reading, Arc::clone(&progress)), Writer::start(world, writing, progress))
+}
+
 impl Writer {
-    pub(crate) fn start(world: &World, stream: WriteHalf<AbortableStream>) -> Arc<Self> {
-        let sink = Sink { stream, writing: VecDeque::new() };
+    pub(super) fn progress(&self) -> &Progress {
+        &self.progress
+    }
+
+    fn start(
+        world: &World,
+        stream: WriteHalf<AbortableStream>,
+        progress: Arc<Progress>,
+    ) -> Arc<Self> {
+        let sink = Sink { stream, writing: VecDeque::new(), blocked: None };
         let writer = Arc::new(Self {
             queue: Mutex::default(),
             sink: Mutex::new(sink),
             bytes_written: AtomicU64::new(0),
             version: AtomicU16::new(HANDSHAKE.0),
+            progress,
         });
         let task = writer.clone();
         world.spawn("bulk writer", async move { task.run().await });
@@ -201,6 +222,7 @@ impl Writer {
             };
             let mut context = Context::from_waker(&waker);
             let written = sink.write(&self.queue, &self.bytes_written, &mut context);
+            self.note_write(&mut sink, written.is_pending());
             drop(sink);
             match written {
                 Poll::Pending => return,
@@ -214,6 +236,18 @@ impl Writer {
             if self.queue.lock().buffers.is_empty() {
                 return;
             }
+        }
+    }
+
+    /// Counts the wait for a full socket as progress, once that has taken more bytes.
+    fn note_write(&self, sink: &mut Sink, is_blocked: bool) {
+        let total = self.bytes_written.load(Relaxed);
+        let has_moved = |it: &mut (Time, u64)| !is_blocked || total - it.1 >= MIN_PROGRESS_BYTES;
+        if let Some((since, _)) = sink.blocked.take_if(has_moved) {
+            self.progress.record(since, 0);
+        }
+        if is_blocked {
+            sink.blocked.get_or_insert_with(|| (self.progress.now(), total));
         }
     }
 
@@ -300,15 +334,17 @@ pub(crate) struct Reader {
     version: Version,
     /// The payload bytes since the last yield.
     turn_bytes: usize,
+    progress: Arc<Progress>,
 }
 
 impl Reader {
-    pub(crate) fn new(stream: ReadHalf<AbortableStream>) -> Self {
+    fn new(stream: ReadHalf<AbortableStream>, progress: Arc<Progress>) -> Self {
         Self {
             stream,
             buffer: BytesMut::with_capacity(READ_BUFFER_SIZE),
             version: HANDSHAKE,
             turn_bytes: 0,
+            progress,
         }
     }
 
@@ -354,19 +390,27 @@ impl Reader {
         let buffered = length.min(self.buffer.len());
         if let Some(mut part) = buffer::Buffer::pooled(length) {
             self.buffer.copy_to_slice(&mut part[..buffered]);
-            self.stream.read_exact(&mut part[buffered..]).await?;
+            self.fill(&mut &mut part[buffered..]).await?;
             return Ok(part.freeze());
         }
         let mut part = BytesMut::with_capacity(length);
         part.put_slice(&self.buffer[..buffered]);
         self.buffer.advance(buffered);
-        while part.len() < length {
-            let missing = length - part.len();
-            if self.stream.read_buf(&mut (&mut part).limit(missing)).await? == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
+        self.fill(&mut (&mut part).limit(length - buffered)).await?;
+        Ok(part.freeze())
+    }
+
+    /// Reads the rest of a payload. The wait for it counts as progress.
+    async fn fill(&mut self, rest: &mut impl BufMut) -> io::Result<()> {
+        let mut began = None;
+        while rest.has_remaining_mut() {
+            let began = *began.get_or_insert_with(|| self.progress.now());
+            match self.stream.read_buf(rest).await? {
+                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+                bytes => self.progress.record(began, bytes),
             }
         }
-        Ok(part.freeze())
+        Ok(())
     }
 
     /// Reads a handshake frame, which must be small.
@@ -406,7 +450,7 @@ mod tests {
             let frames = [&header.encode(HANDSHAKE)[..], &message.body[..]].concat().repeat(2);
             let (_sender, stopping) = tokio::sync::watch::channel(Shutdown::No);
             let stream = AbortableStream::new(Box::new(io::Cursor::new(frames)), stopping);
-            let mut reader = Reader::new(tokio::io::split(stream).0);
+            let mut reader = split(&World::real(), stream).0;
             let first = reader.header(2 << 20).await.unwrap().unwrap();
             reader.message(&first).await.unwrap();
             assert_eq!(reader.header(2 << 20).now_or_never().is_none(), yields);

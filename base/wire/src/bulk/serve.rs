@@ -9,8 +9,9 @@ use world::{Listener, Stream, World, internal::background};
 
 use super::{
     Service,
-    connection::{Permits, Reader, Writer, send_control},
+    connection::{Permits, Reader, Writer, send_control, split},
     frame::{FrameType, Header, Hello, Message},
+    progress::{MIN_PROGRESS_BYTES, Progress},
 };
 use crate::{
     accept::{Acceptor, Handshake},
@@ -35,7 +36,7 @@ const MAX_UNCOUNTED_SIZE: usize = 16 << 10;
 const MAX_CONCURRENT_CALLS: u32 = 256;
 /// A peer that reads nothing between two checks at this interval is disconnected.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// The timeout for a request's payload after its header. Shorter than the time after which other
+/// A request's payload must advance within this time. It is shorter than the time after which other
 /// clients consider the server dead.
 const PAYLOAD_TIMEOUT: Duration = Duration::from_secs(8);
 /// The bytes that one permit represents.
@@ -189,21 +190,23 @@ impl Connection {
             return;
         };
         let stream = AbortableStream::new(stream, self.stopping.clone());
-        let (reading, writing) = tokio::io::split(stream);
-        let writer = Writer::start(&self.world, writing);
-        let mut reader = Reader::new(reading);
-        let deadline = self.world.clock.now() + Duration::from_secs(5);
-        match self.world.until(deadline, self.accept_hello(&caller, &mut reader, &writer)).await {
-            Ok(Ok(peer)) => {
+        let (mut reader, writer) = split(&self.world, stream);
+        let mut stopping = self.stopping.clone();
+        let accepted = tokio::select! {
+            biased;
+            accepted = self.accept_hello(&caller, &mut reader, &writer) => Some(accepted),
+            _ = stopping.wait_for(|stop| *stop != Shutdown::No) => None,
+        };
+        match accepted {
+            Some(Ok(peer)) => {
                 handshake.complete();
                 self.serve_requests(peer, reader, &writer).await;
             }
-            // The acceptor logs evictions, at a limited rate.
-            Ok(Err(_)) if handshake.is_closed() => {}
-            Ok(Err(reason)) => tracing::warn!(me = %self.me, reason, "bulk connection refused"),
-            Err(_) => {
-                tracing::debug!(me = %self.me, "bulk handshake timed out; closing the connection");
+            // The acceptor logs its timeouts and evictions, at a limited rate.
+            Some(Err(reason)) if !handshake.is_closed() => {
+                tracing::warn!(me = %self.me, reason, "bulk connection refused");
             }
+            _ => {}
         }
         writer.close();
     }
@@ -314,7 +317,8 @@ impl Connection {
                     let arrived = self.world.clock.now();
                     let size = header.head_length as usize + header.body_length as usize;
                     let mut permits = credits.reserve_request(size).await;
-                    let message = self.read_payload(reader.message(&header)).await?;
+                    let message =
+                        self.read_payload(writer.progress(), reader.message(&header)).await?;
                     let reply_size = self.service.answer_size(&message);
                     if reply_size > 0 {
                         permits.extend(credits.reserve_reply(reply_size).await);
@@ -329,9 +333,10 @@ impl Connection {
         }
     }
 
-    /// Waits for a request's payload, with a timeout because the request holds shared permits.
+    /// Waits for a request's payload, as long as it advances: the request holds shared permits.
     async fn read_payload(
         &self,
+        progress: &Progress,
         message: impl Future<Output = std::io::Result<Message>>,
     ) -> std::io::Result<Message> {
         let mut message = pin!(message);
@@ -340,11 +345,15 @@ impl Connection {
         if let Poll::Ready(message) = first {
             return message;
         }
-        let expired = |_| std::io::Error::other("timed out waiting for a request's payload");
-        self.world
-            .until(self.world.clock.now() + PAYLOAD_TIMEOUT, message)
-            .await
-            .map_err(expired)?
+        loop {
+            let (before, now) = (progress.moved().bytes, self.world.clock.now());
+            if let Ok(message) = self.world.until(now + PAYLOAD_TIMEOUT, &mut message).await {
+                return message;
+            }
+            if progress.moved().bytes - before < MIN_PROGRESS_BYTES {
+                return Err(std::io::Error::other("timed out waiting for a request's payload"));
+            }
+        }
     }
 
     async fn handle_request(

@@ -1,6 +1,14 @@
 //! The client side: connects, verifies the server, and renews open connections.
 
-use std::{io, pin::pin, sync::Arc, time::Duration};
+use std::{
+    io,
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use futures_util::future::{Either, select};
 use tokio::io::AsyncWriteExt as _;
@@ -26,21 +34,24 @@ const RENEWAL_TIMEOUT: Duration = Duration::from_secs(5);
 const MIN_RENEWAL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Connects to a server of `cluster` that must have `role`. Returns the stream and, with TLS, the
-/// server's principal. The caller sets the deadline.
+/// server's principal. Sets `has_socket` when the handshake begins. The caller sets the deadline.
 pub(crate) async fn connect(
     world: &World,
     address: &Address,
     cluster: ClusterId,
     role: Role,
+    has_socket: &AtomicBool,
 ) -> Result<(Box<dyn Stream>, Option<Arc<Principal>>), Error> {
     let Some(dialer) = Dialer::new(world, address) else {
-        return Ok((open_socket(world, address).await?, None));
+        let socket = open_socket(world, address).await?;
+        has_socket.store(true, Relaxed);
+        return Ok((socket, None));
     };
     let connections: Arc<LiveConnections> = match &dialer.security {
         Security::Node(credentials) => credentials.connections().clone(),
         Security::Bootstrap(_) => Arc::default(),
     };
-    let Handshake { tls, server, own_expiry } = dialer.dial_on_path(ALPN_DATA).await?;
+    let Handshake { tls, server, own_expiry } = dialer.dial_on_path(ALPN_DATA, has_socket).await?;
     let failed = |reason: String| Error::unreachable(address, &reason);
     check_server(&server.principal, cluster, role).map_err(failed)?;
     let id = protocol::connection_id(tls.get_ref().1).map_err(|error| failed(error.to_string()))?;
@@ -82,15 +93,21 @@ fn check_server(server: &Principal, cluster: ClusterId, role: Role) -> Result<()
 impl Dialer {
     /// Connects on the current route. A change of the route restarts the attempt, or closes the
     /// connection.
-    async fn dial_on_path(&self, alpn: &[u8]) -> Result<Handshake, Error> {
+    async fn dial_on_path(&self, alpn: &[u8], has_socket: &AtomicBool) -> Result<Handshake, Error> {
         let Self { world, address, .. } = self;
-        let Some(path) = self.path() else { return self.dial(&Route::Direct, alpn).await };
+        let handshake = |socket| {
+            has_socket.store(true, Relaxed);
+            self.handshake(socket, alpn)
+        };
+        let Some(path) = self.path() else {
+            return handshake(self.open(&Route::Direct).await?).await;
+        };
         loop {
             let (route, mut rerouted) = path.subscribe();
             let closed = rerouted.clone();
             let attempt = Box::pin(async {
                 let socket = AbortableStream::new(self.open(&route).await?, closed);
-                self.handshake(Box::new(socket), alpn).await
+                handshake(Box::new(socket)).await
             });
             let rerouted = pin!(rerouted.changed());
             let ended = suspect_if_slow(world, address, select(rerouted, attempt)).await;
@@ -119,7 +136,8 @@ impl Dialer {
 
     /// Exchanges the current certificates, and returns the expiry of the client's.
     async fn renew(&self, connection: &LiveConnection) -> Result<Option<i64>, Error> {
-        let Handshake { mut tls, server, own_expiry } = self.dial_on_path(ALPN_RENEWAL).await?;
+        let Handshake { mut tls, server, own_expiry } =
+            self.dial_on_path(ALPN_RENEWAL, &AtomicBool::new(false)).await?;
         if !connection.renew(&server) {
             let reason =
                 format!("the server changed from {} to {}", connection.peer, server.principal);

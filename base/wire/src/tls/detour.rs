@@ -2,22 +2,35 @@
 //!
 //! The same probe is sent on all routes, and only their times are compared. An overloaded or dead
 //! server is as slow on every route, so it causes no detour.
+//!
+//! Probes add load when there may be least room for it. So a process runs one comparison at a time,
+//! and pays from its [`Budget`] for each that was slow and has found nothing better.
 
-use std::{pin::pin, time::Duration};
+use std::{
+    pin::pin,
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    time::Duration,
+};
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use world::{Address, World};
+use world::{
+    Address, World,
+    internal::{Backoff, Budget},
+};
 
 use super::{
     dial::Dialer,
+    net,
     paths::{Path, Paths, Route},
     protocol::{ALPN_PROBE, PROBE_BYTES},
 };
 use crate::error::Error;
 
-/// A path is examined when a call or a connection attempt has taken this long.
+/// A path is examined when a call or a connection attempt has taken this long, and
+/// [`SLOW_FACTOR`] times as long as a recent probe that has found no fault.
 const SUSPECT_AFTER: Duration = Duration::from_millis(500);
+const PROBE_LIFETIME: Duration = Duration::from_secs(30);
 /// A detour is probed only if the direct probe has taken this long.
 const HEAD_START: Duration = Duration::from_millis(250);
 /// The same while a detour is in use. The direct link is then idle, so it seems faster than it was.
@@ -28,12 +41,14 @@ const SLOW_FACTOR: u32 = 4;
 /// To end a detour, a better route may take only this much longer than the fastest one. Load slows
 /// all probes, so a factor would accept a link that is still slow.
 const RETURN_MARGIN: Duration = Duration::from_millis(250);
-/// The relays that are tried in one comparison, besides the current one.
+/// The relays that a comparison tries besides the current one, if no probe before it has reached
+/// the server. Otherwise it tries one.
 const RELAYS: usize = 4;
 /// The route changes after it has lost this many comparisons in a row.
 const LOSSES: u32 = 3;
-/// The pause between comparisons, unless the direct route is in use and has just lost.
-const INTERVAL: Duration = Duration::from_secs(3);
+/// The pauses between comparisons, unless the direct route is in use and has just lost. On a detour
+/// they do not grow.
+const PAUSES: Backoff = Backoff::new(Duration::from_secs(4), Duration::from_secs(16));
 /// A detour is forgotten after this many comparisons without a connection.
 const MAX_IDLE_ROUNDS: u32 = 20;
 
@@ -47,59 +62,117 @@ pub(crate) async fn suspect_if_slow<F: Future>(
     if address.is_local() {
         return work.await;
     }
+    let began = world.clock.now();
     loop {
-        match world.until(world.clock.now() + SUSPECT_AFTER, &mut work).await {
-            Ok(result) => return result,
-            Err(_) => suspect_path(world, address),
+        if let Ok(result) = world.until(world.clock.now() + SUSPECT_AFTER, &mut work).await {
+            return result;
+        }
+        let (now, last) = (world.clock.now(), net::credentials(world));
+        let (at, took) = last.map(|own| *own.paths().last_probe.lock()).unwrap_or_default();
+        if now.since(began) >= took * SLOW_FACTOR || now.since(at) > PROBE_LIFETIME {
+            suspect_path(world, address);
         }
     }
 }
 
-/// Examines the path to `address` in the background, unless that has just been done.
+/// Has the path to `address` examined in the background.
 pub(crate) fn suspect_path(world: &World, address: &Address) {
     let Some(dialer) = Dialer::new(world, address) else { return };
     let Some(path) = dialer.path() else { return };
-    let Ok(turn) = path.examination.clone().try_lock_owned() else { return };
+    path.is_suspected.store(true, Relaxed);
+    let Ok(examination) = path.examination.clone().try_lock_owned() else { return };
     world.spawn("path examination", async move {
         if let Some(paths) = dialer.paths() {
-            examine(&dialer, paths, &path).await;
+            Examination { dialer: &dialer, paths, path: &path, relays: 1, losses: 0 }.run().await;
         }
-        drop(turn);
+        drop(examination);
     });
 }
 
-/// Keeps `path` on its best route, until that is the direct one.
-async fn examine(dialer: &Dialer, paths: &Paths, path: &Path) {
-    let Dialer { world, address, .. } = dialer;
-    let (mut losses, mut idle_rounds) = (0, 0);
-    while idle_rounds < MAX_IDLE_ROUNDS {
-        let current = path.route();
+/// Keeps a path on its best route, until that is the direct one and no call is slow.
+struct Examination<'a> {
+    dialer: &'a Dialer,
+    paths: &'a Paths,
+    path: &'a Path,
+    /// The number of relays in the next comparison.
+    relays: usize,
+    /// The comparisons in a row that the current route has lost.
+    losses: u32,
+}
+
+impl Examination<'_> {
+    async fn run(mut self) {
+        let (world, path) = (&self.dialer.world, self.path);
+        let (mut pauses, mut idle_rounds) = (PAUSES, 0);
+        while idle_rounds < MAX_IDLE_ROUNDS {
+            self.take_turn().await;
+            path.is_suspected.store(false, Relaxed);
+            if path.route() != Route::Direct {
+                pauses = PAUSES;
+            }
+            pauses.wait(world).await;
+            if path.route() == Route::Direct && !path.is_suspected.load(Relaxed) {
+                return;
+            }
+            idle_rounds =
+                if path.is_used() || path.route() == Route::Direct { 0 } else { idle_rounds + 1 };
+        }
+        path.set_route(Route::Direct);
+    }
+
+    /// Compares the routes once, or until it is clear whether the direct one must be left.
+    async fn take_turn(&mut self) {
+        let (Dialer { world, address, .. }, path) = (self.dialer, self.path);
+        let _turn = self.paths.turn.lock().await;
+        world.clock.sleep(Budget::of(world).time_in_debt(world.clock.now())).await;
+        loop {
+            let current = path.route();
+            let relays = self.relays;
+            let best = self.compare(&current).await;
+            if self.relays > relays {
+                continue;
+            }
+            let best = best.unwrap_or(Route::Direct);
+            self.losses = if best == current { 0 } else { self.losses + 1 };
+            if self.losses == LOSSES {
+                log_change(address, &best);
+                path.set_route(best);
+                self.losses = 0;
+            }
+            if self.losses == 0 || current != Route::Direct {
+                return;
+            }
+            // A long poll cannot tell that its path has failed.
+            self.paths.on_host_of(address).iter().for_each(|other| suspect_path(world, other));
+        }
+    }
+
+    /// Returns the best route, if any works.
+    async fn compare(&mut self, current: &Route) -> Option<Route> {
+        let world = &self.dialer.world;
         let mut routes = vec![Route::Direct, Route::SmallPackets];
-        let relays = paths.relays(path, RELAYS, world.rng()).into_iter().map(Route::Relay);
-        for route in [current.clone()].into_iter().chain(relays) {
+        let relays = self.paths.relays(self.path, self.relays, world.rng());
+        for route in [current.clone()].into_iter().chain(relays.into_iter().map(Route::Relay)) {
             if !routes.contains(&route) {
                 routes.push(route);
             }
         }
-        let best = best_route(world, &routes, &current, |route| probe(dialer, route)).await;
-        let best = best.unwrap_or(&Route::Direct);
-        losses = if *best == current { 0 } else { losses + 1 };
-        if losses == LOSSES {
-            log_change(address, best);
-            path.set_route(best.clone());
-            losses = 0;
-        } else if losses > 0 && current == Route::Direct {
-            // A long poll cannot tell that its path has failed.
-            paths.on_host_of(address).iter().for_each(|other| suspect_path(world, other));
-            continue;
+        let (began, sent) = (world.clock.now(), AtomicU64::new(0));
+        let probe = |route| probe(self.dialer, route, &sent);
+        let best = best_route(world, &routes, current, probe).await;
+        let (now, sent) = (world.clock.now(), sent.load(Relaxed));
+        self.relays = if best.is_some() || sent > 0 { 1 } else { RELAYS };
+        if best.is_none_or(|best| best == current) && sent > 0 {
+            let took = now.since(began);
+            if *current == Route::Direct {
+                *self.paths.last_probe.lock() = (now, took);
+            }
+            if took >= HEAD_START {
+                Budget::of(world).charge(now, sent);
+            }
         }
-        world.clock.sleep(INTERVAL).await;
-        if path.route() == Route::Direct {
-            return;
-        }
-        idle_rounds = if path.is_used() { 0 } else { idle_rounds + 1 };
+        best.cloned()
     }
-    path.set_route(Route::Direct);
 }
 
 fn log_change(server: &Address, route: &Route) {
@@ -149,13 +222,15 @@ async fn best_route<'a, F: Future<Output = Option<()>>>(
     best.map(|rank| &routes[rank])
 }
 
-async fn probe(dialer: &Dialer, route: &Route) -> Option<()> {
+/// Adds the bytes that it sends to `sent`.
+async fn probe(dialer: &Dialer, route: &Route, sent: &AtomicU64) -> Option<()> {
     let mut tls = match dialer.dial(route, ALPN_PROBE).await {
         Ok(handshake) => handshake.tls,
         // The server has answered. Releases up to 0.3.0 refuse all probes.
         Err(Error::Refused { .. }) => return Some(()),
         Err(_) => return None,
     };
+    sent.fetch_add(PROBE_BYTES as u64, Relaxed);
     let mut bytes = vec![0; PROBE_BYTES];
     tls.write_all(&bytes).await.ok()?;
     tls.flush().await.ok()?;

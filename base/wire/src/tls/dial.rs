@@ -1,6 +1,6 @@
 //! Opens one TLS connection on a given route.
 
-use std::{io, net::Ipv4Addr, sync::Arc};
+use std::{io, net::Ipv4Addr, sync::Arc, time::Duration};
 
 use rustls::pki_types::ServerName;
 use tokio_rustls::{TlsConnector, client::TlsStream};
@@ -16,11 +16,21 @@ use super::{
 };
 use crate::{error::Error, pki::CertificateInfo};
 
+/// The time for TCP's own handshake. A new attempt reaches a returning server sooner than the kernel's
+/// later retransmissions would.
+const SOCKET_TIMEOUT: Duration = Duration::from_secs(3);
+
 pub(super) async fn open_socket(
     world: &World,
     address: &Address,
 ) -> Result<Box<dyn Stream>, Error> {
-    world.net.connect(address).await.map_err(|error| Error::unreachable(address, &error))
+    let opened = in_time(world, world.net.connect(address)).await;
+    opened.map_err(|error| Error::unreachable(address, &error))
+}
+
+async fn in_time<T>(world: &World, opening: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    let opened = world.until(world.clock.now() + SOCKET_TIMEOUT, opening).await;
+    opened.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
 
 /// Opens TLS connections to one address.
@@ -70,14 +80,16 @@ impl Dialer {
         let Self { world, address, .. } = self;
         let opened = match route {
             Route::Direct => return open_socket(world, address).await,
-            Route::SmallPackets => world.net.connect_with_small_packets(address).await,
+            Route::SmallPackets => {
+                in_time(world, world.net.connect_with_small_packets(address)).await
+            }
             Route::Relay(relay) => Box::pin(self.open_through(relay)).await,
         };
         opened.map_err(|error| Error::unreachable(address, &format!("{route}: {error}")))
     }
 
     async fn open_through(&self, relay: &Address) -> io::Result<Box<dyn Stream>> {
-        let socket = self.world.net.connect(relay).await?;
+        let socket = in_time(&self.world, self.world.net.connect(relay)).await?;
         let relay = Self { address: relay.clone(), ..self.clone() };
         let mut tls = relay.handshake(socket, ALPN_RELAY).await.map_err(io::Error::other)?.tls;
         protocol::write_text(&mut tls, &self.address.to_string()).await?;

@@ -7,7 +7,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use world::{Address, Listener, Net, Stream, World};
+use world::{Address, Listener, Net, Stream, World, internal::Budget};
 
 use super::credentials::{Credentials, Mode};
 use crate::pki::{Error, Fingerprint};
@@ -44,6 +44,10 @@ impl Net for SecureNet {
 
     fn extension(&self) -> Option<&dyn Any> {
         Some(&self.security)
+    }
+
+    fn budget(&self) -> Option<&Budget> {
+        self.inner.budget()
     }
 }
 

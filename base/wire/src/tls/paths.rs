@@ -3,12 +3,13 @@
 use std::{
     collections::BTreeMap,
     fmt,
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, atomic::AtomicBool},
+    time::Duration,
 };
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use world::{Address, Rng};
+use world::{Address, Rng, Time};
 
 use crate::{identity::Role, shutdown::Shutdown};
 
@@ -37,8 +38,10 @@ impl fmt::Display for Route {
 /// The path to one server.
 pub(super) struct Path {
     pub(super) address: Address,
-    /// Held while the routes are compared.
+    /// Held by the task that compares the routes, also in its pauses.
     pub(super) examination: Arc<tokio::sync::Mutex<()>>,
+    /// Whether a call has been slow since the last comparison.
+    pub(super) is_suspected: AtomicBool,
     state: Mutex<State>,
 }
 
@@ -54,7 +57,7 @@ impl Path {
     fn new(address: Address) -> Self {
         let connections = watch::Sender::new(Shutdown::No);
         let state = Mutex::new(State { route: Route::Direct, connections, role: None });
-        Self { address, examination: Arc::default(), state }
+        Self { address, examination: Arc::default(), is_suspected: AtomicBool::new(false), state }
     }
 
     pub(super) fn route(&self) -> Route {
@@ -91,6 +94,10 @@ impl Path {
 #[derive(Default)]
 pub(crate) struct Paths {
     by_address: Mutex<BTreeMap<Address, Arc<Path>>>,
+    /// Held during a comparison of routes. Concurrent ones would slow each other.
+    pub(super) turn: tokio::sync::Mutex<()>,
+    /// The end and the duration of the last comparison that has found no fault of a direct route.
+    pub(super) last_probe: Mutex<(Time, Duration)>,
     /// Recognizes the servers that this process does not call itself.
     pub(crate) is_listed: OnceLock<Box<dyn Fn(&Address) -> bool + Send + Sync>>,
 }

@@ -1,6 +1,6 @@
 //! The server side: tells TLS from plain TCP, runs the handshake, and identifies the caller.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{io, sync::Arc};
 
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
@@ -24,7 +24,6 @@ use crate::{
     pki::CertificateInfo,
 };
 
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The first byte of a TLS connection. Both plain transports start with `P`.
 const TLS_HANDSHAKE_RECORD: u8 = 0x16;
 
@@ -72,18 +71,15 @@ enum Purpose {
     Relay,
 }
 
-/// Runs the handshake of an accepted connection. Returns `None` if the handshake failed or timed
-/// out. Serves a renewal, a probe or a relay connection to its end, and then returns `None` too.
+/// Runs the handshake of an accepted connection. Returns `None` if the handshake failed, or the
+/// acceptor has closed it. Serves a renewal, a probe or a relay connection to its end, and then returns `None` too.
 pub(crate) async fn accept(
     world: &World,
     credentials: &Credentials,
     stream: Box<dyn Stream>,
     pending: &Handshake,
 ) -> Option<(Box<dyn Stream>, Caller)> {
-    let deadline = world.clock.now() + HANDSHAKE_TIMEOUT;
-    let handshake = handshake(world, credentials, protocol::buffered(stream));
-    let result = world.until(deadline, handshake).await;
-    let result = result.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+    let result = handshake(world, credentials, protocol::buffered(stream)).await;
     let (stream, purpose) =
         result.inspect_err(|error| tracing::debug!(%error, "TLS handshake failed")).ok()??;
     let served = match purpose {

@@ -9,4 +9,5 @@
 mod bulk;
 mod grpc;
 mod idle;
+mod slow_links;
 mod tls;

@@ -1,13 +1,17 @@
 //! Detours between hosts whose names all stand for the loopback address.
 
-use std::{collections::BTreeSet, io, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::Arc,
+};
 
 use async_trait::async_trait;
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use world::{
     Listener, Net, Stream, Time,
-    internal::testing::{test_world, virtual_time},
+    internal::testing::{Link, eventually, test_world, virtual_time},
     testing::FakeClock,
 };
 
@@ -16,7 +20,7 @@ use crate::{
     ClusterId, Identity, NodeId, Role, ServerHandle,
     auth::{Denied, Grant, Principal},
     bulk::{self, Message},
-    internal::{Detour, detours},
+    internal::{Detour, call_patiently, detours},
     tls::{self, Mode, testing::TestCa},
 };
 
@@ -25,6 +29,8 @@ use crate::{
 struct Links {
     cut: Mutex<BTreeSet<String>>,
     only_small: Mutex<BTreeSet<String>>,
+    slow: Mutex<BTreeMap<String, Link>>,
+    budget: Budget,
 }
 
 #[async_trait]
@@ -45,7 +51,15 @@ impl Net for Links {
             return std::future::pending().await;
         }
         let loopback = Address::Tcp(([127, 0, 0, 1], address.port().unwrap()).into());
-        test_world().net.connect(&loopback).await
+        let stream = test_world().net.connect(&loopback).await?;
+        Ok(match self.slow.lock().get(&address.host()) {
+            Some(link) => link.carry(stream),
+            None => stream,
+        })
+    }
+
+    fn budget(&self) -> Option<&Budget> {
+        Some(&self.budget)
     }
 }
 
@@ -151,6 +165,55 @@ async fn relay_connects_only_nodes_to_known_servers() {
     assert!(open(&client.world).await.is_ok());
     let stranger = World { net: client.links.clone(), ..test_world() };
     assert!(open(&tls::bootstrap(&stranger, ca.authority().fingerprint())).await.is_err());
+}
+
+/// Sends `bytes` in calls of a quarter MiB. A change of the route can fail one.
+async fn upload(client: &Machine, server: &Machine, bytes: u64) {
+    let (connection, body) = (client.call(server).await, vec![0; 256 << 10]);
+    for _ in 0..bytes / body.len() as u64 {
+        let deadline = client.world.clock.now() + Duration::from_secs(10);
+        let _ =
+            call_patiently(&connection, Message::new(0, "", body.clone()), deadline, false).await;
+    }
+}
+
+#[virtual_time]
+#[test]
+async fn route_that_moves_bytes_is_left_for_a_much_faster_one() {
+    let (_ca, [client, relay, server]) = machines().await;
+    let _open = (client.call(&relay).await, relay.call(&server).await);
+    client.links.slow.lock().insert(server.address.host(), Link::new(&test_world(), 250_000));
+    upload(&client, &server, 2 << 20).await;
+    assert_eq!(detours(&client.world), [(server.address.clone(), Detour::Relay)]);
+}
+
+#[virtual_time]
+#[test]
+async fn link_that_all_routes_share_gets_few_probes_and_no_detour() {
+    for rate in [125_000, 500_000] {
+        let (_ca, [client, one, other]) = machines().await;
+        let _open = (one.call(&other).await, other.call(&one).await);
+        let (link, useful) = (Link::new(&test_world(), rate), 60 * u64::from(rate));
+        client.links.slow.lock().extend([&one, &other].map(|it| (it.address.host(), link.clone())));
+        tokio::join!(upload(&client, &one, useful / 2), upload(&client, &other, useful / 2));
+        let traffic = link.take_traffic();
+        assert!(traffic.bytes[0] < useful + useful / 5, "{rate}: {traffic:?}");
+        assert!(traffic.connections <= 16, "{rate}: {traffic:?}");
+        assert_eq!(detours(&client.world), []);
+    }
+}
+
+#[virtual_time]
+#[test]
+async fn broken_link_gets_its_detour_although_hedges_take_the_budget() {
+    let (_ca, [client, relay, server]) = machines().await;
+    let _open = (client.call(&relay).await, relay.call(&server).await);
+    client.links.cut.lock().insert(server.address.host());
+    let hedge = eventually("the path has a detour", async || {
+        while Budget::of(&client.world).try_spend(client.world.clock.now(), 1) {}
+        !detours(&client.world).is_empty()
+    });
+    tokio::join!(hedge, client.call(&server));
 }
 
 const DIRECT: usize = 0;
