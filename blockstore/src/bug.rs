@@ -163,6 +163,26 @@ world::seeded_bugs! {
         ),
     }
     internal {
+        UnboundedWindow(
+            "unbounded-window",
+            "a client sends all its requests at once, however slow its link is",
+            Test("cluster_keeps_slow_links_busy_with_useful_bytes")
+        ),
+        FreeHedges(
+            "free-hedges",
+            "every read that takes 10 ms is also sent to a second replica",
+            Test("cluster_keeps_slow_links_busy_with_useful_bytes")
+        ),
+        RestartEndsDrain(
+            "restart-ends-drain",
+            "a draining server that restarts drops the copies that have not moved yet",
+            Test("restarted_server_keeps_the_copies_that_its_drain_has_not_moved")
+        ),
+        HungCopyCounts(
+            "hung-copy-counts",
+            "a machine stays in maintenance although a hung disk stops its chains",
+            Test("maintenance_ends_for_a_chain_with_a_stalled_member")
+        ),
         TimeOnlyFinishedSyncs(
             "time-only-finished-syncs",
             "a disk that hangs reports a latency of zero",

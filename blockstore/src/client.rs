@@ -19,6 +19,7 @@ mod routing;
 mod send;
 mod snapshot_view;
 mod sync;
+mod window;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -36,7 +37,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 use world::{
     Address, Task, Time, World,
-    internal::{Backoff, background},
+    internal::{Backoff, Budget, background},
 };
 
 pub use self::changes::ChangeList;
@@ -47,6 +48,7 @@ use self::{
     map_cache::MapCache,
     read_queues::ReadQueues,
     send::Outcome,
+    window::{Admission, Window},
 };
 use crate::{
     disk::{
@@ -54,6 +56,7 @@ use crate::{
         check_range,
     },
     error::Error,
+    flow::{Direction, Flow},
     ids::{BlockVersion, ChainVersion, Group, GroupBits, ServerId, Volume},
     map::{MAIN, MapClient, MapError, ServerState, ViewUpdate, volume_space},
     protocol::{
@@ -80,10 +83,12 @@ pub struct ClientConfig {
     pub volume: Volume,
     /// The session that the client writes for.
     pub session: Fence,
-    /// How long a request waits before it fails with [`Error::Stalled`]. Should exceed a server's
-    /// lease plus its restart time, so that a crash only delays requests.
+    /// How long a request waits before it fails with [`Error::Stalled`], counted from the last
+    /// large transfer to or from its chain. Should exceed a server's lease plus
+    /// its restart time, so that a crash only delays requests.
     pub deadline: Duration,
-    /// The maximum size of one request in bytes. I/O is split at multiples of this size.
+    /// The maximum size of one request in bytes. I/O is split at multiples of this size, or of a
+    /// smaller one on a slow link.
     pub piece: u64,
     /// Limit on retained unflushed bytes. Above it, a write flushes first.
     pub unflushed: u64,
@@ -137,6 +142,8 @@ struct ClientCore {
     slow_servers: Mutex<BTreeMap<ServerId, Time>>,
     hedging: Mutex<Hedging>,
     read_queues: ReadQueues,
+    /// For reads and for writes.
+    windows: [Arc<Window>; 2],
     /// Bytes retained for replay, over all groups.
     retained: AtomicU64,
     /// A server reported that this session is fenced.
@@ -185,6 +192,8 @@ impl Client {
     ) -> Result<Arc<Self>, Error> {
         let deadline = world.clock.now() + config.deadline;
         let Ok(Some(view)) = map.view(0, deadline).await else { return Err(Error::Unreachable) };
+        let mut members = view.chains.iter().flat_map(|chain| &chain.members);
+        let is_local = members.all(|member| member.address.is_local());
         let core = Arc::new(ClientCore {
             world: world.clone(),
             map,
@@ -199,6 +208,7 @@ impl Client {
             slow_servers: Mutex::default(),
             hedging: Mutex::default(),
             read_queues: ReadQueues::default(),
+            windows: [Window::new(is_local), Window::new(is_local)],
             retained: AtomicU64::new(0),
             fenced: AtomicBool::new(false),
             closed: AtomicBool::new(false),
@@ -233,10 +243,14 @@ impl Client {
         let core = &self.core;
         let deadline = core.deadline();
         let read = |(offset, length): (u64, u64)| {
-            core.with_deadline(offset, deadline, core.fetch(offset, length, source))
+            core.with_deadline(
+                (offset, Direction::Read),
+                deadline,
+                core.fetch(offset, length, source),
+            )
         };
         let zeros = |length: u64| BytesMut::zeroed(length as usize).freeze();
-        let pieces: Vec<(u64, u64)> = split_range(at.0, length, core.config.piece).collect();
+        let pieces: Vec<(u64, u64)> = core.split(Direction::Read, at, length).collect();
         if let [piece] = pieces[..] {
             let bytes = read(piece).await?;
             return Ok(if bytes.is_empty() { zeros(length) } else { bytes });
@@ -435,16 +449,58 @@ impl ClientCore {
         Error::Stalled { server }
     }
 
-    /// Awaits `work` until `deadline`. `at` selects the chain that a timeout is attributed to.
+    /// Awaits `work` until `deadline`, or for as long as the chain at `at` makes progress.
     async fn with_deadline<R>(
         &self,
-        at: u64,
-        deadline: Time,
+        (at, direction): (u64, Direction),
+        mut deadline: Time,
         work: impl Future<Output = Result<R, Error>>,
     ) -> Result<R, Error> {
-        match self.world.until(deadline, work).await {
-            Ok(result) => result,
-            Err(_) => Err(self.stalled(&self.group_at(at)).await),
+        let mut work = std::pin::pin!(work);
+        loop {
+            if let Ok(result) = self.world.until(deadline, &mut work).await {
+                return result;
+            }
+            let state = self.group_at(at);
+            deadline = self.extend(deadline, &state, direction);
+            if deadline <= self.world.clock.now() {
+                return Err(self.stalled(&state).await);
+            }
+        }
+    }
+
+    /// Moves `deadline` to a whole timeout after the group's last large transfer.
+    fn extend(&self, deadline: Time, state: &GroupState, direction: Direction) -> Time {
+        deadline.max(state.advanced.lock()[direction as usize] + self.config.deadline)
+    }
+
+    fn window(&self, direction: Direction) -> &Arc<Window> {
+        &self.windows[direction as usize]
+    }
+
+    /// Splits a range into requests.
+    fn split(
+        &self,
+        direction: Direction,
+        at: Offset,
+        length: u64,
+    ) -> impl Iterator<Item = (u64, u64)> + use<> {
+        split_range(at.0, length, self.window(direction).request_size(length, self.config.piece))
+    }
+
+    /// Records the success of a request that was `sent` to the group of `state`.
+    fn note_transfer(
+        &self,
+        state: &GroupState,
+        (direction, bytes): (Direction, u64),
+        admission: Option<Admission>,
+        sent: Time,
+    ) {
+        Budget::of(&self.world).earn(bytes);
+        if let Some(admission) = admission {
+            let now = self.world.clock.now();
+            state.advanced.lock()[direction as usize] = now;
+            admission.complete(sent, now);
         }
     }
 
@@ -462,7 +518,7 @@ impl ClientCore {
         let send = |(state, part): (Arc<GroupState>, Part)| {
             let at = part.offset;
             let work = DetachOnDrop::new(&self.world, Arc::clone(self).send(state, part, options));
-            self.with_deadline(at, deadline, work)
+            self.with_deadline((at, Direction::Write), deadline, work)
         };
         let mut parts = parts.into_iter();
         match (parts.next(), parts.len()) {
@@ -496,7 +552,7 @@ impl VirtualDisk for Client {
             let content = Content::Bytes(bytes.slice(from..from + length as usize));
             (core.group_at(offset), Part { offset, length, content })
         };
-        let parts = split_range(at.0, length, core.config.piece).map(part).collect();
+        let parts = core.split(Direction::Write, at, length).map(part).collect();
         core.mutate(parts, MutationOptions { durable: when == Durability::Now, condition: None })
             .await
     }
@@ -563,6 +619,10 @@ impl VirtualDisk for Client {
 
     fn journal_store(&self) -> Option<Arc<dyn JournalStore>> {
         Some(Arc::new(journal_store::ClusterJournals::new(Arc::clone(&self.core))))
+    }
+
+    fn flow(&self, direction: Direction) -> Option<Flow> {
+        Some(self.core.window(direction).flow())
     }
 
     fn hosts(&self, at: Offset) -> BTreeSet<String> {

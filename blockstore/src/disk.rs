@@ -5,7 +5,12 @@ use std::{collections::BTreeSet, sync::Arc};
 use async_trait::async_trait;
 use bytes::Bytes;
 
-use crate::{error::Error, quorum::JournalStore, version::BlockVersion};
+use crate::{
+    error::Error,
+    flow::{Direction, Flow},
+    quorum::JournalStore,
+    version::BlockVersion,
+};
 
 /// Bytes per sector. Reads and writes cover whole sectors.
 pub const SECTOR: u64 = 512;
@@ -194,6 +199,12 @@ pub trait VirtualDisk: Send + Sync {
     /// Returns the hosts known to store the chunk that contains `at`, as a locality hint.
     fn hosts(&self, _at: Offset) -> BTreeSet<String> {
         BTreeSet::new()
+    }
+
+    /// No part of the API. A disk that wraps another one forwards this call.
+    #[doc(hidden)]
+    fn flow(&self, _direction: Direction) -> Option<Flow> {
+        None
     }
 
     /// Returns the request counters of this client.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 pub use crate::credit::Credit;
+pub use crate::flow::{Direction, Flow};
 pub use crate::map::api::{MapReply, MapRequest};
 use crate::{
     changes::{ChangedRange, ListError},

@@ -25,6 +25,7 @@ mod credit;
 mod disk;
 pub mod engine;
 mod error;
+mod flow;
 #[doc(hidden)]
 pub mod fuzz;
 pub mod ids;

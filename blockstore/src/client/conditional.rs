@@ -11,6 +11,7 @@ use super::{
 use crate::{
     disk::{BLOCK, Offset, SECTOR, check_range},
     error::Error,
+    flow::Direction,
     ids::{BlockVersion, ChainVersion, Order},
 };
 
@@ -45,7 +46,7 @@ impl ClientCore {
         let core = Arc::clone(self);
         let query =
             DetachOnDrop::new(&self.world, async move { core.query_version(&part, options).await });
-        self.with_deadline(at, self.deadline(), query).await
+        self.with_deadline((at, Direction::Write), self.deadline(), query).await
     }
 
     async fn query_version(

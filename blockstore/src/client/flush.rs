@@ -19,6 +19,7 @@ use super::{
 };
 use crate::{
     error::Error,
+    flow::Direction,
     ids::{ChainVersion, Group, ServerId},
     protocol::{
         codec,
@@ -82,7 +83,7 @@ impl ClientCore {
     async fn flush_table(
         self: &Arc<Self>,
         table: &GroupTable,
-        deadline: Time,
+        mut deadline: Time,
     ) -> Result<bool, Error> {
         let mut pending: BTreeMap<Group, FlushTarget> = BTreeMap::new();
         let candidates: Vec<_> = self.unflushed.lock().iter().copied().collect();
@@ -98,7 +99,7 @@ impl ClientCore {
         let mut retries = 0;
         loop {
             for (group, target) in &pending {
-                self.wait_for_replies(table.of(*group), target.upto, deadline).await?;
+                deadline = self.wait_for_replies(table.of(*group), target.upto, deadline).await?;
             }
             self.check_no_loss(&affected)?;
             // Skip groups that a concurrent flush or durable write has covered.
@@ -147,19 +148,21 @@ impl ClientCore {
         groups.iter().find_map(failed).map_or(Ok(()), Err)
     }
 
-    /// Waits until all of the group's mutations up to `upto` are answered.
+    /// Waits until all of the group's mutations up to `upto` are answered. Returns the deadline, which
+    /// their progress extends.
     async fn wait_for_replies(
         &self,
         state: &GroupState,
         upto: u64,
-        deadline: Time,
-    ) -> Result<(), Error> {
+        mut deadline: Time,
+    ) -> Result<Time, Error> {
         loop {
+            deadline = self.extend(deadline, state, Direction::Write);
             let answered = state.answered.notified();
             futures_util::pin_mut!(answered);
             answered.as_mut().enable();
             if !state.tracker.lock().unanswered(upto) {
-                return Ok(());
+                return Ok(deadline);
             }
             if self.world.until(deadline, answered).await.is_err() {
                 return Err(self.stalled(state).await);

@@ -6,6 +6,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, RwLock};
+use world::Time;
 
 use crate::{
     disk::{CHUNK, PAGE},
@@ -137,12 +138,14 @@ pub(super) struct GroupState {
     pub(super) gate: RwLock<()>,
     /// Notified when a mutation is answered.
     pub(super) answered: Notify,
+    /// When a large read, and a large write, last succeeded.
+    pub(super) advanced: Mutex<[Time; 2]>,
 }
 
 impl GroupState {
     fn new(group: Group, bits: GroupBits, tracker: WriteTracker) -> Self {
         let (tracker, gate, answered) = (Mutex::new(tracker), RwLock::new(()), Notify::new());
-        Self { group, bits, tracker, gate, answered }
+        Self { group, bits, tracker, gate, answered, advanced: Mutex::default() }
     }
 
     /// Retires this group and returns its children. The caller must hold `gate` exclusively.

@@ -11,7 +11,7 @@ use std::{
 use async_trait::async_trait;
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use tokio::sync::Semaphore;
-use world::World;
+use world::{World, internal::Budget};
 
 use super::detach::DetachOnDrop;
 use crate::{
@@ -27,7 +27,7 @@ use crate::{
     quorum::{Batch, QuorumJournal},
 };
 
-/// Timeout of one request to a replica.
+/// How long a replica may be silent about a request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Limit on the unanswered requests to one replica. A replica that falls further behind skips
 /// batches, and fetches them from the others.
@@ -108,7 +108,10 @@ impl Writer {
 impl QuorumJournal for Writer {
     async fn append(&self, batch: Batch, copied: u64) -> Result<(), Error> {
         let needed = if bug::is_enabled(Bug::CommitOnOneReplica) { 1 } else { self.write_quorum };
-        self.execute(JournalOp::Append { batch, copied }, needed).await
+        let bytes = batch.bytes.len() as u64;
+        self.execute(JournalOp::Append { batch, copied }, needed).await?;
+        self.replicas.first().inspect(|replica| Budget::of(&replica.world).earn(bytes));
+        Ok(())
     }
 
     fn release(&self, copied: u64) {

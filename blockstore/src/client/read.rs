@@ -13,7 +13,7 @@ use futures_util::{
     FutureExt as _,
     future::{BoxFuture, ready},
 };
-use world::Time;
+use world::{Time, internal::Budget};
 
 use super::{
     ClientCore,
@@ -23,8 +23,10 @@ use super::{
     read_queues::{Place, STRIPE},
 };
 use crate::{
+    bug::InternalBug,
     disk::PAGE,
     error::Error,
+    flow::Direction,
     ids::{ServerId, Volume},
     protocol::{
         codec,
@@ -34,7 +36,8 @@ use crate::{
     },
 };
 
-/// Timeout of an attempt in the first round. Later rounds double it.
+/// How long a member may be silent in the first round, unless reads usually take longer. Later rounds
+/// double it.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a server is tried last after it failed to answer or lost to a hedged read.
 const SLOW_SERVER_PENALTY: Duration = Duration::from_secs(2);
@@ -95,6 +98,8 @@ impl ClientCore {
                 true => Box::pin(self.wait_for_turn(&chain, offset)).await,
                 false => None,
             };
+            let admission = self.window(Direction::Read).enter(state.group, length).await;
+            let sent = self.world.clock.now();
             let members = self.read_order(&chain, offset, place.as_ref().map(|it| it.server));
             let mut next = members.iter().copied();
             let mut requests = Vec::new();
@@ -120,12 +125,12 @@ impl ClientCore {
                 let hedge = if next.len() == 0 {
                     Time::NEVER
                 } else {
-                    self.world.clock.now() + self.hedging.lock().delay(length)
+                    self.world.clock.now() + self.hedge_delay(length)
                 };
                 let answer = poll_fn(|context| poll_first(&mut requests, context));
                 let Ok((server, outcome)) = self.world.until(hedge, answer).await else {
                     let tried = members.len() - next.len();
-                    if self.may_hedge(members[tried - 1].server, members[tried].server) {
+                    if self.may_hedge(members[tried - 1].server, members[tried].server, length) {
                         slow = members.get(tried - 1);
                         requests.extend(next.next().map(start_read));
                     }
@@ -137,6 +142,9 @@ impl ClientCore {
                         if let Some(slow) = slow.filter(|slow| slow.server != server) {
                             self.mark_slow(slow.server);
                         }
+                        // A range of zeros has moved no bytes.
+                        let admission = admission.filter(|_| !bytes.is_empty());
+                        self.note_transfer(&state, (Direction::Read, length), admission, sent);
                         return Ok(bytes);
                     }
                     Outcome::Failed(error) => return Err(error),
@@ -147,7 +155,7 @@ impl ClientCore {
                     }
                 }
             }
-            drop((requests, place));
+            drop((requests, place, admission));
             if damaged.len() == members.len() && !damaged.is_empty() {
                 return self.read_halves(offset, length, &damaged, source).await;
             }
@@ -259,7 +267,8 @@ impl ClientCore {
         increment(&self.counters.reads, 1);
         let service = self.service(member.server, &member.address);
         let now = self.world.clock.now();
-        let deadline = now + ATTEMPT_TIMEOUT * (1 << round.min(4));
+        let timeout = ATTEMPT_TIMEOUT.max(self.hedging.lock().delay(length));
+        let deadline = now + timeout * (1 << round.min(4));
         let call = DetachOnDrop::new(&self.world, async move {
             if server_verifies {
                 codec::call(&*service, ServerRequest::Read(read), deadline).await
@@ -305,8 +314,19 @@ impl ClientCore {
 
     /// Whether a read that waits for `current` may also be sent to `next`. Leaving a server that is
     /// known to be slow is free, so that all reads in flight to a frozen server move on.
-    fn may_hedge(&self, current: ServerId, next: ServerId) -> bool {
-        self.is_slow(current) && !self.is_slow(next) || self.hedging.lock().try_spend()
+    fn may_hedge(&self, current: ServerId, next: ServerId, length: u64) -> bool {
+        // The trickle alone must be able to pay for any read.
+        let (now, price) = (self.world.clock.now(), length.min(Budget::RESERVE));
+        self.is_slow(current) && !self.is_slow(next)
+            || Budget::of(&self.world).try_spend(now, price)
+            || InternalBug::FreeHedges.is_enabled()
+    }
+
+    fn hedge_delay(&self, length: u64) -> Duration {
+        if InternalBug::FreeHedges.is_enabled() {
+            return Duration::from_millis(10);
+        }
+        self.hedging.lock().delay(length)
     }
 
     /// Makes reads try `server` last for a while.

@@ -2,7 +2,7 @@
 //!
 //! Each stripe is read from one member, so that its disk reads in order: the one with the fewest reads
 //! waiting. Beyond the first few reads of a chunk, a server gets only as many as keep it busy. More
-//! would time out, and delay every other read on its connection.
+//! would delay every other read on its connection.
 
 use std::{collections::BTreeMap, sync::Arc};
 

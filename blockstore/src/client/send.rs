@@ -20,6 +20,7 @@ use super::{
 };
 use crate::{
     error::Error,
+    flow::Direction,
     ids::{BlockVersion, ChainVersion, Sequence, ServerId},
     protocol::{
         codec,
@@ -30,7 +31,7 @@ use crate::{
     },
 };
 
-/// Timeout of one attempt.
+/// How long the head of a chain may be silent about an attempt.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Limit on concurrent requests during the replay of one group.
 const MAX_CONCURRENT_REPLAYS: usize = 8;
@@ -236,6 +237,17 @@ impl ClientCore {
         mutation: Mutation,
     ) -> Outcome {
         let Some(head) = chain.members.first() else { return Outcome::Retry(ServerId(0)) };
+        let bytes = match mutation.data() {
+            Some(Change::Write(write)) => write.body.len() as u64,
+            _ => 0,
+        };
+        let admission = tokio::select! {
+            biased;
+            admission = self.window(Direction::Write).enter(state.group, bytes) => admission,
+            () = self.map_cache.until(|view| Self::is_outdated(view, state, chain.version)) => {
+                return Outcome::Retry(head.server);
+            }
+        };
         match mutation.data() {
             Some(Change::Write(write)) => {
                 increment(&self.counters.writes, 1);
@@ -249,13 +261,17 @@ impl ClientCore {
         let request =
             ServerRequest::Mutate { group: state.group, chain: chain.version, ticket, mutation };
         let service = self.service(head.server, &head.address);
-        let deadline = self.world.clock.now() + ATTEMPT_TIMEOUT;
+        let sent = self.world.clock.now();
         // An abandoned call must run to completion, because the server may be in this process.
         let call = DetachOnDrop::new(&self.world, async move {
-            codec::call(&*service, request, deadline).await
+            codec::call(&*service, request, sent + ATTEMPT_TIMEOUT).await
         });
         let reply = self.unless_outdated(state, chain.version, call).await;
-        self.classify_reply(head.server, reply)
+        let outcome = self.classify_reply(head.server, reply);
+        if matches!(outcome, Outcome::Done(_)) {
+            self.note_transfer(state, (Direction::Write, bytes), admission, sent);
+        }
+        outcome
     }
 
     /// Awaits `call`, or returns `None` as soon as the view has a newer chain.

@@ -9,6 +9,7 @@ use super::Client;
 use crate::{
     disk::{Durability, Fence, Offset, Space, SpaceRequest, Traffic, VirtualDisk},
     error::Error,
+    flow::{Direction, Flow},
     ids::{BlockVersion, Volume},
     protocol::message::Freshness,
     quorum::JournalStore,
@@ -78,6 +79,10 @@ impl VirtualDisk for SnapshotView {
 
     fn journal_store(&self) -> Option<Arc<dyn JournalStore>> {
         None
+    }
+
+    fn flow(&self, direction: Direction) -> Option<Flow> {
+        self.client.flow(direction)
     }
 
     fn hosts(&self, at: Offset) -> BTreeSet<String> {

@@ -119,6 +119,8 @@ pub(crate) enum Command {
     Reweight(Vec<NewWeight>),
     /// Records how far the disks of these incarnations have advanced. Needs version 6.
     RecordDiskVersions(Vec<DiskVersion>),
+    /// A draining server is about to return, and keeps the copies that have not moved. Needs version 8.
+    ResumeDrain(ServerId),
 }
 
 /// The map's record of a block server.
@@ -262,6 +264,7 @@ impl Map {
             }
             Command::Configure { setting, now } => self.configure(setting, now),
             Command::Reweight(weights) => Ok(self.reweight(&weights)),
+            Command::ResumeDrain(server) => Ok(self.resume_drain(server)),
             Command::RecordDiskVersions(reports) => Ok(self.record_disk_versions(&reports)),
         }
     }

@@ -13,6 +13,7 @@ use wire::{
     Identity, Role,
     auth::{Denied, Principal},
     bulk::{Client, Message},
+    internal::call_patiently,
     rights::MAIN_VOLUME,
 };
 use world::{Address, Time, World};
@@ -161,7 +162,7 @@ impl wire::bulk::Service for BulkService {
     }
 }
 
-/// A block server in another process.
+/// A block server in another process. While the connection moves bytes, a call outlasts its deadline.
 pub struct Remote {
     world: World,
     client: Client,
@@ -192,12 +193,8 @@ impl Remote {
         let body = marker.map_or(body, Bytes::from_static);
         let message = Message { kind, head: self.head(&header, deadline), body };
         // Each member verifies the page checksums of a write before it applies the write.
-        let result = if matches!(request, Request::Mutate { .. } | Request::Forward { .. }) {
-            self.client.call_checksummed(message, deadline).await
-        } else {
-            self.client.call(message, deadline).await
-        };
-        match result {
+        let is_checksummed = matches!(request, Request::Mutate { .. } | Request::Forward { .. });
+        match call_patiently(&self.client, message, deadline, is_checksummed).await {
             Ok(reply) => decode_reply(reply.kind, &reply.head, reply.body)
                 .map_err(|malformed| Unanswered(malformed.to_string())),
             Err(error) if error.is_denied() => {
@@ -227,7 +224,7 @@ impl Service for Remote {
     ) -> Result<ExtendedReply, Unanswered> {
         let (head, body) = (self.head(&[], deadline), extended_codec::encode_request(request));
         let message = Message { kind: extended_codec::REQUEST, head, body };
-        match self.client.call(message, deadline).await {
+        match call_patiently(&self.client, message, deadline, false).await {
             Ok(reply) => extended_codec::decode_reply(reply.kind, &reply.head, reply.body)
                 .map_err(|malformed| Unanswered(malformed.to_string())),
             Err(error) if error.is_denied() => Ok(Refusal::Invalid(error.to_string()).into()),

@@ -498,7 +498,8 @@ pub struct Unanswered(pub String);
 /// A block server, as clients and other block servers see it.
 #[async_trait]
 pub trait Service: Send + Sync {
-    /// Sends a request and waits for the reply until `deadline`, on the caller's clock.
+    /// Sends a request and waits for the reply until `deadline`, on the caller's clock. The time in
+    /// which the request or its reply waits in a queue that advances need not count.
     async fn call(&self, request: Request, deadline: Time) -> Result<Reply, Unanswered>;
 
     /// As [`Service::call`], for a [`Request::Read`] whose caller verifies the checksums in the

@@ -176,14 +176,17 @@ impl PeerProber {
         let started = self.context.world.clock.now();
         let is_padded = is_padded && !InternalBug::ProbeWithSmallPackets.is_enabled();
         let ping = ServerRequest::Ping { is_padded };
-        let reply = self.peers.call_at_hop(peer, PRIORITY_HOP, ping, started + STALL_LATENCY).await;
+        let deadline = started + STALL_LATENCY;
+        let reply = self.peers.call_at_hop(peer, PRIORITY_HOP, ping, deadline);
+        // A probe that is still on its way has failed too.
+        let reply = self.context.world.until(deadline, reply).await;
         let round_trip = self.context.world.clock.now().since(started);
         match reply {
-            Ok(ServerReply::Latency { sync, .. }) => {
+            Ok(Ok(ServerReply::Latency { sync, .. })) => {
                 Some((peer.server, round_trip.saturating_add(sync)))
             }
-            Ok(_) => None,
-            Err(_) => Some((peer.server, NO_ANSWER)),
+            Ok(Ok(_)) => None,
+            Ok(Err(_)) | Err(_) => Some((peer.server, NO_ANSWER)),
         }
     }
 }

@@ -44,14 +44,14 @@ async fn client_passes_the_suite() {
 
 #[virtual_time]
 #[test]
-async fn one_mib_write_is_one_request() {
+async fn one_mib_write_is_one_request_once_the_link_is_known_to_be_fast() {
     let fake = Fake::new().await;
     let disk = fake.open(1, LONG_TIMEOUT).await;
-    let mib = Bytes::from(vec![7; 1 << 20]);
-    disk.write(Offset(offset_in(Group(2)) & !0xf_ffff), vec![mib], Durability::Later)
-        .await
-        .unwrap();
-    assert_eq!(fake.log().done.len(), 1);
+    let (at, mib) = (Offset(offset_in(Group(2)) & !0xf_ffff), Bytes::from(vec![7; 1 << 20]));
+    for requests in [16, 17] {
+        disk.write(at, vec![mib.clone()], Durability::Later).await.unwrap();
+        assert_eq!(fake.log().done.len(), requests);
+    }
     disk.flush().await.unwrap();
     let flushes: Vec<(ServerId, usize)> = (1..=3).map(|server| (ServerId(server), 1)).collect();
     assert_eq!(fake.log().flushes, flushes);

@@ -41,7 +41,7 @@ pub(crate) struct Cluster {
     /// The listeners of servers that use TCP.
     serving: BTreeMap<u64, ServerHandle>,
     pub(crate) world: World,
-    coordinator: Arc<MapServer>,
+    pub(crate) coordinator: Arc<MapServer>,
     pub(crate) map: MapClient,
     pool: ConnectionPool,
     servers: BTreeMap<u64, (MemStore, Arc<Server>)>,

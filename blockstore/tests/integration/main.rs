@@ -5,10 +5,12 @@
 mod client;
 mod cluster;
 mod counter;
+mod drain;
 mod fake;
 mod map;
 mod memory;
 mod rates;
 mod rollbacks;
 mod scrub;
+mod slow_links;
 mod suite;

@@ -140,6 +140,10 @@ impl VirtualDisk for BackupDisk {
         None
     }
 
+    fn flow(&self, _: blockstore::internal::Direction) -> Option<blockstore::internal::Flow> {
+        None
+    }
+
     fn hosts(&self, _: Offset) -> BTreeSet<String> {
         BTreeSet::new()
     }

@@ -260,6 +260,13 @@ impl VirtualDisk for CachedDisk {
         None
     }
 
+    fn flow(
+        &self,
+        direction: blockstore::internal::Direction,
+    ) -> Option<blockstore::internal::Flow> {
+        self.source.flow(direction)
+    }
+
     fn hosts(&self, at: Offset) -> BTreeSet<String> {
         self.source.hosts(at)
     }

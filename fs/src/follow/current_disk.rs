@@ -79,6 +79,13 @@ impl VirtualDisk for CurrentDisk {
         self.current().traffic()
     }
 
+    fn flow(
+        &self,
+        direction: blockstore::internal::Direction,
+    ) -> Option<blockstore::internal::Flow> {
+        self.current().flow(direction)
+    }
+
     fn hosts(&self, at: Offset) -> BTreeSet<String> {
         self.current().hosts(at)
     }

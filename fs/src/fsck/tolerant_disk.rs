@@ -102,6 +102,13 @@ impl VirtualDisk for TolerantDisk {
         self.disk.traffic()
     }
 
+    fn flow(
+        &self,
+        direction: blockstore::internal::Direction,
+    ) -> Option<blockstore::internal::Flow> {
+        self.disk.flow(direction)
+    }
+
     fn hosts(&self, at: Offset) -> BTreeSet<String> {
         self.disk.hosts(at)
     }

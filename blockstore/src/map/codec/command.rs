@@ -79,6 +79,7 @@ pub(crate) fn encode_command(command: &Command, leadership: Option<u128>) -> Byt
             What::Configure(pb::Configure { setting: Some(settings::setting(setting)), now: *now })
         }
         Command::Reweight(weights) => What::Reweight(settings::reweight(weights)),
+        Command::ResumeDrain(server) => What::ResumeDrain(server.0),
         Command::RecordDiskVersions(x) => What::RecordDiskVersions(rollback::disk_versions(x)),
     };
     versioned(&pb::Command { what: Some(what), leadership: leadership.and_then(uuid) })
@@ -144,6 +145,7 @@ pub(crate) fn decode_command(bytes: &[u8]) -> Result<Command> {
             now: x.now,
         },
         What::Reweight(x) => Command::Reweight(settings::from_reweight(&x)),
+        What::ResumeDrain(server) => Command::ResumeDrain(ServerId(server)),
         What::RecordDiskVersions(x) => {
             Command::RecordDiskVersions(rollback::from_disk_versions(&x))
         }

@@ -158,8 +158,9 @@ impl Map {
     /// because moves that were blocked may now be possible.
     pub(super) fn refill(&mut self, groups: impl Iterator<Item = usize>) {
         let wanted = usize::from(self.replication);
-        let is_short =
-            |group: &usize| self.rows.get(*group).is_some_and(|row| holders(row).count() < wanted);
+        let is_short = |group: &usize| {
+            self.rows.get(*group).is_some_and(|row| self.keepers(row).count() < wanted)
+        };
         let short: Vec<usize> = groups.filter(is_short).collect();
         if self.rows.iter().all(|row| row.is_settled(self.replication)) {
             self.place();
@@ -171,16 +172,23 @@ impl Map {
         }
     }
 
+    /// The [`holders`] of a group, without a draining server that is about to rejoin it.
+    fn keepers(&self, row: &Row) -> impl Iterator<Item = ServerId> {
+        holders(row).filter(|id| self.servers.get(id).is_none_or(|server| !server.draining))
+    }
+
     /// Whether the group has more replicas than the replication factor.
     pub(super) fn has_too_many(&self, group: usize) -> bool {
-        self.rows.get(group).is_some_and(|row| holders(row).count() > usize::from(self.replication))
+        self.rows
+            .get(group)
+            .is_some_and(|row| self.keepers(row).count() > usize::from(self.replication))
     }
 
     /// Dismisses the surplus replicas of all groups.
     pub(super) fn drop_surplus(&mut self) {
         let mut load = Load::of(&self.rows);
         for group in 0..self.rows.len() {
-            let mut all: Vec<ServerId> = holders(&self.rows[group]).collect();
+            let mut all: Vec<ServerId> = self.keepers(&self.rows[group]).collect();
             while all.len() > usize::from(self.replication)
                 && let Some(server) = self.surplus(&load, group, &all)
             {
@@ -216,8 +224,8 @@ impl Map {
 
     /// Adds spares until the group has enough replicas, or no server is available.
     fn add_missing(&mut self, load: &mut Load, group: usize) {
-        while holders(&self.rows[group]).count() < usize::from(self.replication) {
-            let all: Vec<ServerId> = holders(&self.rows[group]).collect();
+        while self.keepers(&self.rows[group]).count() < usize::from(self.replication) {
+            let all: Vec<ServerId> = self.keepers(&self.rows[group]).collect();
             let (row, servers) = (&mut self.rows[group], &self.servers);
             let may_stay = |replica: &&mut Replica| {
                 replica.leaving

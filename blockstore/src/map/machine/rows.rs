@@ -349,7 +349,8 @@ impl Map {
             row.spare.remove(spare);
             row.former.remove(joiner);
             let state = ReplicaState::Syncing;
-            row.chain.push(Replica { server: *joiner, state, leaving: false });
+            let leaving = self.servers.get(joiner).is_some_and(|server| server.draining);
+            row.chain.push(Replica { server: *joiner, state, leaving });
             row.bump_version(index, &self.servers, next);
             self.version = next;
         }

@@ -81,6 +81,25 @@ impl Map {
         Ok(self.version)
     }
 
+    /// Makes a draining server a spare of the groups that it has left too early, by going down. It then
+    /// rejoins them as a member that is leaving.
+    pub(super) fn resume_drain(&mut self, id: ServerId) -> u64 {
+        if !self.servers.get(&id).is_some_and(|server| server.draining) {
+            return self.version;
+        }
+        let (next, copies) = (self.version + 1, usize::from(self.replication));
+        for row in &mut self.rows {
+            let staying = row.chain.iter().filter(|replica| !replica.leaving).count();
+            let has_replica = row.replica(id).is_some() || row.spare.contains(&id);
+            if staying < copies && !has_replica && row.former.remove(&id) {
+                // Its backfill comes first, because it lacks only the latest changes.
+                row.spare.insert(0, id);
+                (row.changed, self.version) = (next, next);
+            }
+        }
+        self.version
+    }
+
     /// Cancels a drain. The server keeps the replicas that have not left yet, and gets its share
     /// back through rebalancing.
     pub(super) fn undrain(&mut self, id: ServerId) -> Result<u64, MapError> {

@@ -3,11 +3,28 @@
 use world::Time;
 
 use super::{MapServer, SETTINGS_VERSION, maintenance::check_can_leave};
-use crate::map::{
-    Setting,
-    api::{Change, MapError, configure_before_version_6},
-    machine::Command,
+use crate::{
+    bug::InternalBug,
+    ids::ServerId,
+    map::{
+        Map, Setting,
+        api::{Change, MapError, configure_before_version_6},
+        machine::Command,
+    },
 };
+
+const RESUME_DRAIN_VERSION: wire::Version = wire::Version(8);
+
+/// Refuses to remove a draining server that is about to rejoin some groups.
+fn check_drained(map: &Map, id: ServerId) -> Result<(), MapError> {
+    let is_draining = map.servers.get(&id).is_some_and(|server| server.up && server.draining);
+    match map.rows.iter().filter(|row| is_draining && row.spare.contains(&id)).count() {
+        0 => Ok(()),
+        groups => Err(MapError::Refused(format!(
+            "block server {id} is up and stores {groups} groups; wait for `plumeria server drain`"
+        ))),
+    }
+}
 
 impl MapServer {
     /// See [`crate::map::MapService::change`].
@@ -24,13 +41,32 @@ impl MapServer {
         }
         let removed = if let Change::Remove(server) = change { Some(server) } else { None };
         removed.map_or(Ok(()), |server| {
-            self.map.read(|map| self.journals.check_removal(map, server))
+            self.map.read(|map| {
+                check_drained(map, server).and(self.journals.check_removal(map, server))
+            })
         })?;
         tracing::info!(?change, "applying an operator's change to the block servers");
         self.propose(&Command::Change(change), deadline).await?;
         if let Some(server) = removed {
             // A version 4 map lets the server be added again, with incarnations from 1.
             self.leader.lock().leases.servers.remove(&server);
+        }
+        Ok(())
+    }
+
+    /// Call this before `server` registers, and so learns which groups to drop.
+    pub(super) async fn resume_drain(
+        &self,
+        server: ServerId,
+        deadline: Time,
+    ) -> Result<(), MapError> {
+        let is_draining =
+            self.map.read(|map| map.servers.get(&server).is_some_and(|it| it.draining));
+        if is_draining
+            && self.map.log.version() >= RESUME_DRAIN_VERSION
+            && !InternalBug::RestartEndsDrain.is_enabled()
+        {
+            self.propose(&Command::ResumeDrain(server), deadline).await?;
         }
         Ok(())
     }

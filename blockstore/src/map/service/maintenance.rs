@@ -5,12 +5,13 @@
 
 use world::{Time, World};
 
-use super::{MapServer, leases::Leases, local_map::View};
+use super::{MapServer, leases::Leases, local_map::View, peer_reports::PeerReports};
 use crate::{
+    bug::InternalBug,
     ids::ServerId,
     map::{
         Map, MapError, Setting,
-        machine::{Command, Row},
+        machine::{Command, Replica, Row},
     },
     protocol::link::{Registration, ReplicaState, RestartState},
 };
@@ -46,6 +47,19 @@ pub(super) fn check_can_leave(
     }
 }
 
+/// Whether a chain of `server` has a stalled member, and too few others to continue without that.
+fn is_needed(
+    reports: &PeerReports,
+    View { map, index, now, .. }: View<'_>,
+    server: ServerId,
+) -> bool {
+    let majority = usize::from(map.replication).div_ceil(2);
+    let works = |replica: &&Replica| {
+        !reports.is_stalled(replica.server, now) || InternalBug::HungCopyCounts.is_enabled()
+    };
+    index.rows(map, server).any(|row| row.chain.iter().filter(works).count() < majority)
+}
+
 /// The command that ends a maintenance whose time is up.
 pub(super) fn end_expired(map: &Map, world: &World) -> Option<Command> {
     let now = world.clock.wall().seconds;
@@ -69,7 +83,9 @@ impl MapServer {
         let Some(incarnation) = incarnation.filter(|_| new.past == RestartState::Unbroken) else {
             return Ok(());
         };
-        if !self.expire_and_check_chains(id, incarnation, false, deadline).await? {
+        if !self.expire_and_check_chains(id, incarnation, false, deadline).await?
+            || self.decide(|leader, view| is_needed(&leader.exclusions.peer_reports, view, id))
+        {
             return Ok(());
         }
         Err(MapError::NotYet(format!(

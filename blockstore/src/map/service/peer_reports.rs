@@ -82,6 +82,15 @@ impl PeerReports {
         of_server.any(|(_, (_, series))| now.since(series.last) < REPORT_LIFETIME)
     }
 
+    /// Whether a peer reports that `server` completes no write, or cannot be reached.
+    pub(super) fn is_stalled(&self, server: ServerId, now: Time) -> bool {
+        self.0.iter().any(|((suspect, _), (symptom, series))| {
+            *suspect == server
+                && *symptom != Symptom::Slow
+                && now.since(series.last) < REPORT_LIFETIME
+        })
+    }
+
     /// See [`crate::protocol::identity::MapStatus::broken_paths`].
     pub(super) fn broken_paths(&self, now: Time) -> Vec<(ServerId, ServerId)> {
         let broken_paths = self.0.iter().filter(|(_, (symptom, series))| {

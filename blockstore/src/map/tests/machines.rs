@@ -15,7 +15,7 @@ use crate::{
         Change, MachineReport, MapConfig, MapError, MapServer, MapService, ServerFailure,
         ServerState, Setting,
     },
-    protocol::link::{KnownVersions, Registration, RestartState},
+    protocol::link::{KnownVersions, Notice, Registration, RestartState},
 };
 
 /// No poll with these versions ends by an update.
@@ -119,6 +119,23 @@ async fn maintenance_takes_one_machine_out_until_it_ends_or_is_needed() {
             map.configure(Setting::EndMaintenance(3), Time::NEVER).await.unwrap();
         }
         assert_eq!(map.register(again(3), Time::NEVER).await, Ok(Incarnation(2)));
+    }
+}
+
+#[tokio::test]
+async fn maintenance_ends_for_a_chain_with_a_stalled_member() {
+    let member = ServerId(2);
+    for (notice, is_needed) in [
+        (Notice::SlowPeer(member), false),
+        (Notice::StalledPeer(member), true),
+        (Notice::UnreachablePeer(member), true),
+    ] {
+        let (_, map) = solo();
+        register_three(&map).await;
+        map.configure(begin(3, Duration::from_secs(3600)), Time::NEVER).await.unwrap();
+        assert!(is_delayed(&map.register(again(3), Time::NEVER).await));
+        map.notify((ServerId(1), Incarnation(1)), notice, Time::NEVER).await.unwrap();
+        assert_eq!(map.register(again(3), Time::NEVER).await.is_ok(), is_needed);
     }
 }
 

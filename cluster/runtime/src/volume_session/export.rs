@@ -127,6 +127,13 @@ impl VirtualDisk for PausingDisk {
         None
     }
 
+    fn flow(
+        &self,
+        direction: blockstore::internal::Direction,
+    ) -> Option<blockstore::internal::Flow> {
+        self.disk.flow(direction)
+    }
+
     fn hosts(&self, at: Offset) -> BTreeSet<String> {
         self.disk.hosts(at)
     }
