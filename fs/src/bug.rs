@@ -211,6 +211,11 @@ world::seeded_bugs! {
         ),
     }
     internal {
+        SlowWriteStalls(
+            "slow-write-stalls",
+            "write-back on a slow link counts as stalled, so syncs also go through the journal",
+            Test("cluster_keeps_slow_links_busy_with_useful_bytes")
+        ),
         MappablePagesKept(
             "mappable-pages-kept",
             "a file is lent although a program can change its pages through a mapping",

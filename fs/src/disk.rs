@@ -3,6 +3,7 @@
 
 pub(crate) mod cache_token;
 pub(crate) mod coalesce;
+pub(crate) mod flow;
 pub(crate) mod slots;
 
 use std::time::Duration;

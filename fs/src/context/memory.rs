@@ -1,8 +1,14 @@
 //! Starts the work that frees cache memory, and admits writers. `state::memory` sets the shares.
 
+use blockstore::internal::Direction;
 use world::Time;
 
-use crate::{context::Context, journal::state::MAX_UNCOMMITTED_BYTES, state::State};
+use crate::{
+    cache::state::{Cache, read_ahead_limit::WindowLimit},
+    context::Context,
+    journal::state::MAX_UNCOMMITTED_BYTES,
+    state::State,
+};
 
 /// The estimate of uncommitted bytes at which the estimate is refined. If half of it remains, a
 /// commit starts early.
@@ -42,12 +48,17 @@ impl Context {
 
     /// Admits the waiting writers if there is room. Called whenever dirty data may have shrunk.
     pub(crate) fn admit_writers(&self, state: &mut State) {
+        state.throttle.follow(self.disk.flow(Direction::Write));
         if state.throttle.has_waiters()
             && state.throttle.has_room(state.dirty_cost(), state.available(self.config.cache_bytes))
         {
             state.throttle.admit_waiters();
             self.signals.state_changed.notify_waiters();
         }
+    }
+
+    pub(crate) fn read_ahead_limit(&self, cache: &Cache) -> WindowLimit {
+        cache.read_ahead_limit.pages(self.cache_capacity(), self.disk.flow(Direction::Read))
     }
 
     /// Implements [`crate::Fs::last_write_back_progress`].

@@ -98,7 +98,7 @@ impl Fs {
                     return Ok(Vec::from_iter((!bytes.is_empty()).then_some(bytes)));
                 }
                 tx.update_atime(ino);
-                let limit = tx.state.cache.read_ahead_limit.pages(self.ctx.cache_capacity());
+                let limit = self.ctx.read_ahead_limit(&tx.state.cache);
                 let cached = tx.state.cache.inode_mut(ino).ok_or(Need::Inode(ino))?;
                 let end = offset.saturating_add(length).min(cached.size);
                 if offset >= end {

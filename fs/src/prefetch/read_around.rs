@@ -49,7 +49,7 @@ impl Prefetcher {
         let Some(this) = self.weak_self.upgrade().filter(|_| !bytes.is_empty()) else { return };
         let pages = {
             let cache = &mut self.ctx.state.lock().cache;
-            let limit = cache.read_ahead_limit.pages(self.ctx.cache_capacity());
+            let limit = self.ctx.read_ahead_limit(cache);
             let Some(cached) = cache.inode_mut(ino) else { return };
             let Some(ahead) = cached.data.cursors.begin_run(bytes, limit) else { return };
             let end = ahead.pages.end.min(cached.size.div_ceil(PAGE));

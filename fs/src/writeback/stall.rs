@@ -7,7 +7,6 @@
 use std::{
     pin::pin,
     sync::atomic::{AtomicBool, Ordering},
-    time::Duration,
 };
 
 use blockstore::{Offset, PAGE};
@@ -15,14 +14,12 @@ use futures_util::future::{Either, select};
 
 use crate::{
     context::Context,
+    disk::flow::{STALL_TIMEOUT, writes_stall},
     error::Error,
     layout::geometry::InodeNo,
     state::State,
     writeback::{Writeback, plan::Plan},
 };
-
-/// A job counts as stalled after this time, plus twice the time that its bytes should take.
-const STALL_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// How the writes of a job have ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -121,18 +118,25 @@ impl Writeback {
         Ok(Outcome::Detached)
     }
 
-    /// Waits until a job of `bytes` is overdue, and holds up a sync that the journal can serve.
+    /// Waits until a job of `bytes` is overdue, no write advances, and the job holds up a sync that the
+    /// journal can serve.
     async fn wait_for_stalled_sync(&self, inos: &[InodeNo], bytes: u64) -> Result<(), Error> {
-        let expected = self.ctx.state.lock().throttle.time_to_write(bytes);
-        self.ctx.world.clock.sleep(STALL_TIMEOUT + 2 * expected).await;
-        self.ctx
-            .wait_until(|state| {
-                let state = &*state;
-                let mut waiting = state.stalls.syncs().filter(|ino| inos.contains(ino));
-                self.journal.may_outlast_a_stall()
-                    && waiting.any(|ino| self.fits_in_journal(state, ino))
-            })
-            .await
+        let Context { world, disk, .. } = &*self.ctx;
+        let (began, expected) =
+            (world.clock.now(), self.ctx.state.lock().throttle.time_to_write(bytes));
+        world.clock.sleep(STALL_TIMEOUT + 2 * expected).await;
+        let is_needed = |state: &State| {
+            let mut waiting = state.stalls.syncs().filter(|ino| inos.contains(ino));
+            self.journal.may_outlast_a_stall()
+                && waiting.any(|ino| self.fits_in_journal(state, ino))
+        };
+        loop {
+            self.ctx.wait_until(|state| is_needed(state)).await?;
+            writes_stall(world, &**disk, began, 2 * bytes).await;
+            if is_needed(&self.ctx.state.lock()) {
+                return Ok(());
+            }
+        }
     }
 }
 

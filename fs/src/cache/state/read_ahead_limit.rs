@@ -1,8 +1,8 @@
-//! The limits of a stream's read-ahead window, from the latency of the disk and the size of the cache.
+//! The limits of a stream's read-ahead window, from the latency and the rate of the disk, and the size of the cache.
 
 use std::{collections::BTreeMap, time::Duration};
 
-use blockstore::PAGE;
+use blockstore::{PAGE, internal::Flow};
 use world::Time;
 
 use crate::layout::geometry::InodeNo;
@@ -12,6 +12,8 @@ pub(crate) const MIN_READ_AHEAD: u64 = 32;
 const BASE_READ_AHEAD: u64 = 2048;
 /// The usual window covers one latency at this rate, which is 2 GiB/s.
 const PAGES_PER_MILLISECOND: u128 = 512;
+/// All windows together hold what the disk delivers in its latency and this time.
+const BACKLOG: Duration = Duration::from_secs(1);
 /// A stream shares the memory for read-ahead until it has been idle for as long as it has lasted,
 /// within these bounds. So the many short runs of one reader count as few streams.
 const MIN_STREAM_TIMEOUT: Duration = Duration::from_millis(50);
@@ -55,10 +57,14 @@ impl ReadAheadLimit {
     }
 
     /// Each usual window takes at most an eighth of the cache, and all windows share half of it.
-    pub(crate) fn pages(&self, capacity: u64) -> WindowLimit {
+    pub(crate) fn pages(&self, capacity: u64, flow: Option<Flow>) -> WindowLimit {
         let wanted = (self.latency.as_micros() * PAGES_PER_MILLISECOND / 1000) as u64;
         let usual = wanted.max(BASE_READ_AHEAD).min(capacity / 8 / PAGE);
-        WindowLimit { usual, most: capacity / 2 / PAGE / self.active.max(1) as u64 }
+        let deliverable = flow.map_or(u64::MAX, |flow| flow.bytes_in(flow.latency + BACKLOG));
+        WindowLimit {
+            usual,
+            most: deliverable.min(capacity / 2) / PAGE / self.active.max(1) as u64,
+        }
     }
 }
 
@@ -76,16 +82,24 @@ mod tests {
                 let now = Time::ZERO + Duration::from_millis(2 * step);
                 limit.record_stream((InodeNo(1), run_of_step(step)), now);
             }
-            limit.pages(512 * MIB).most * PAGE / MIB
+            limit.pages(512 * MIB, None).most * PAGE / MIB
         };
         assert_eq!([most_mib(|step| step / 8), most_mib(|step| step % 64)], [64, 4]);
+    }
+
+    #[test]
+    fn slow_link_bounds_the_windows() {
+        let flow = Flow { rate: MIB, latency: Duration::from_secs(1), advanced: Time::ZERO };
+        let mut limit = ReadAheadLimit::default();
+        (1..=2).for_each(|start| limit.record_stream((InodeNo(1), start), Time::ZERO));
+        assert_eq!(limit.pages(512 * MIB, Some(flow)).most * PAGE, MIB);
     }
 
     #[test]
     fn limit_follows_latency_within_a_shared_budget() {
         let mut limit = ReadAheadLimit::default();
         let mib = |limit: &ReadAheadLimit| {
-            let WindowLimit { usual, most } = limit.pages(512 * MIB);
+            let WindowLimit { usual, most } = limit.pages(512 * MIB, None);
             [usual, most].map(|pages| pages * PAGE / MIB)
         };
         assert_eq!(mib(&limit), [8, 256]);

@@ -8,15 +8,16 @@ use std::{pin::pin, sync::Arc, time::Duration};
 use blockstore::quorum::{Batch, JournalStore, MIN_REPLICAS, Quorum, QuorumJournal, ReplicaSet};
 use futures_util::future::{Either, FutureExt as _, select};
 use tokio::sync::oneshot;
-use world::World;
+use world::{Time, World, internal::Budget};
 
 use super::Journal;
 use crate::{
+    disk::flow::writes_stall,
     error::Error,
     layout::{geometry::journal_start, record::Lsn},
 };
 
-/// How long a commit waits for its first route before it tries the other one too.
+/// How long a commit waits for its first route before it may try the other one too.
 const HEDGE_DELAY: Duration = Duration::from_millis(50);
 /// A larger commit tries the chain first, so that its bytes are not written twice.
 const MAX_QUORUM_FIRST_BYTES: u64 = 256 << 10;
@@ -62,25 +63,27 @@ impl Journal {
         if !self.has_quorum() {
             return self.commit(lsn).await;
         }
-        let is_small = lsn.0.saturating_sub(self.committed().0) <= MAX_QUORUM_FIRST_BYTES;
+        let (bytes, began) = (lsn.0.saturating_sub(self.committed().0), world.clock.now());
+        let is_small = bytes <= MAX_QUORUM_FIRST_BYTES;
         let mut quorum = pin!(self.commit_on_quorum(lsn));
         let mut chain = pin!(self.commit_in_task(world, lsn));
-        let hedge = world.clock.now() + HEDGE_DELAY;
         let is_ring_slow = self.state.lock().is_ring_slow;
         let mut sync_waits = pin!(sync_waits);
         if is_ring_slow || (is_small && sync_waits.as_mut().now_or_never().is_some()) {
-            match world.until(hedge, &mut quorum).await {
+            // The quorum gives up by itself if its servers are silent.
+            match world.until(began + HEDGE_DELAY, &mut quorum).await {
                 Ok(true) => return Ok(()),
                 Ok(false) => return chain.await,
-                Err(_) => {}
+                Err(_) if Budget::of(world).try_spend(world.clock.now(), bytes) => {}
+                Err(_) => return if quorum.await { Ok(()) } else { chain.await },
             }
         } else {
             tokio::select! {
                 biased;
-                result = world.until(hedge, &mut chain) => match result {
-                    Ok(result) => return result,
-                    Err(_) => self.state.lock().is_ring_slow = true,
-                },
+                result = &mut chain => return result,
+                () = self.wait_for_second_route(world, began, bytes) => {
+                    self.state.lock().is_ring_slow = true;
+                }
                 () = sync_waits, if is_small => {}
             }
         }
@@ -88,6 +91,17 @@ impl Journal {
             Either::Left((true, _)) => Ok(()),
             Either::Left((false, chain)) => chain.await,
             Either::Right((result, _)) => result,
+        }
+    }
+
+    /// Completes when a commit on the chain may also go to the quorum. That is free if the chain moves
+    /// nothing.
+    async fn wait_for_second_route(&self, world: &World, began: Time, bytes: u64) {
+        world.clock.sleep_until(began + HEDGE_DELAY).await;
+        let copies = self.state.lock().quorum.recorded.as_ref().map_or(0, |set| set.servers.len());
+        let price = bytes * copies as u64;
+        if !Budget::of(world).try_spend(world.clock.now(), price) {
+            writes_stall(world, &*self.disk, began, price).await;
         }
     }
 

@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use blockstore::internal::Flow;
 use world::Time;
 
 /// The time that the disk should need for all dirty data.
@@ -17,6 +18,10 @@ pub(crate) const RELIABLE_SAMPLE: Duration = Duration::from_millis(500);
 const MIN_LIMIT: u64 = 8 << 20;
 /// The limit before the first measurement, which lets a first burst of writes run at full speed.
 const INITIAL_LIMIT: u64 = 96 << 20;
+/// On a link that is too slow for those limits, the limit is what it sends in this time.
+const LINK_BACKLOG: Duration = Duration::from_secs(2);
+/// The limit on the slowest links. One write of a program fits twice.
+const MIN_LINK_LIMIT: u64 = 2 << 20;
 /// The most bytes of one chunk in a window. A block server commits this much at a time.
 const MAX_WINDOW_PER_CHUNK: u64 = 32 << 20;
 /// The bytes that small files may add beyond the limit, between two admissions of waiting writers.
@@ -30,6 +35,8 @@ pub(crate) struct Throttle {
     measured: bool,
     /// Follows `target`, but falls slowly enough that writers keep half of the disk's speed.
     limit: u64,
+    /// The limit that the rate of the link sets.
+    link_limit: u64,
     /// Flushed by running jobs. The pages stay dirty until their job ends.
     flushed_in_jobs: u64,
     flushed_total: u64,
@@ -50,6 +57,7 @@ impl Default for Throttle {
             target: MIN_LIMIT,
             measured: false,
             limit: INITIAL_LIMIT,
+            link_limit: u64::MAX,
             flushed_in_jobs: 0,
             flushed_total: 0,
             shrinking: None,
@@ -73,7 +81,12 @@ const fn max_limit(capacity: u64) -> u64 {
 
 impl Throttle {
     fn limit(&self, capacity: u64) -> u64 {
-        self.limit.min(max_limit(capacity))
+        self.limit.min(self.link_limit).min(max_limit(capacity))
+    }
+
+    /// Takes the block client's measurement of its writes.
+    pub(crate) fn follow(&mut self, flow: Option<Flow>) {
+        self.link_limit = flow.map_or(u64::MAX, |it| it.bytes_in(LINK_BACKLOG).max(MIN_LINK_LIMIT));
     }
 
     /// The part of `dirty` that the disk has yet to write.
@@ -129,7 +142,7 @@ impl Throttle {
     /// The bytes that write-back sends to `chunks` chunks between two flushes.
     pub(crate) fn window(&self, chunks: u64) -> u64 {
         let backlog = if self.shrinking.is_some() { self.limit } else { self.target };
-        (self.target.min(backlog) / 2).min(MAX_WINDOW_PER_CHUNK * chunks)
+        (self.target.min(backlog).min(self.link_limit) / 2).min(MAX_WINDOW_PER_CHUNK * chunks)
     }
 
     /// Lets the limit fall with each flush before `until`, so that little is left to write when a
