@@ -202,6 +202,7 @@ impl Server {
             inner.term = term;
             inner.leases.clear();
             inner.postponed.clear();
+            inner.review.kept.clear();
             inner.marks.clear();
             inner.resent_at.clear();
             self.request_counts.iter().for_each(|count| count.store(0, Ordering::Relaxed));
@@ -211,7 +212,7 @@ impl Server {
         }
         self.flush_events(&mut inner);
         if !is_tick || term.is_none() {
-            return;
+            return self.take_awaited_locks(&mut inner, now);
         }
         self.extend_leases_after_pause(&mut inner, now);
         let mut live = Vec::new();

@@ -198,6 +198,25 @@ fn request_that_does_not_wait_expires_nobody() {
 }
 
 #[test]
+fn silent_reader_costs_one_wait_for_all_its_locks() {
+    run(|it| async move {
+        let locks = || (2..42).map(|number| Span::one(Name(2 * number)));
+        super::forfeiture::allow_forfeiture(&it.holder, Span::new(Name(2), Name(99)).unwrap());
+        for lock in locks() {
+            drop(it.holder.acquire(lock, lock, Mode::Shared).await.unwrap());
+        }
+        it.world.clock.sleep(Duration::from_secs(1)).await;
+        it.silence_holder().await;
+        let (writer, began) = (it.open("writer").await, it.world.clock.now());
+        for lock in locks() {
+            drop(writer.acquire(lock, lock, Mode::Exclusive).await.unwrap());
+        }
+        assert_eq!(it.world.clock.now().since(began), Duration::ZERO);
+        assert!(it.is_live());
+    });
+}
+
+#[test]
 fn advisory_lock_of_a_silent_session_is_free() {
     for wait_mode in [WaitMode::Try, WaitMode::Test, WaitMode::Wait] {
         run(|it| async move {

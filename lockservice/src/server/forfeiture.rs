@@ -1,6 +1,6 @@
 //! Decides which shared locks silent sessions forfeit, and lets those sessions resume.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
 use wire::Version;
 use world::Time;
@@ -10,7 +10,6 @@ use crate::protocol::{
     error::Error,
     forfeiture::{Forfeited, Resume},
     message::Renewal,
-    name::SessionId,
     retention::RetentionCommand,
 };
 
@@ -54,15 +53,11 @@ impl Server {
         Ok(self.look(|table| table.forfeiture(session).pending().cloned().unwrap_or_default()))
     }
 
-    /// Makes the `silent` sessions forfeit what others wait for. After a failure, the next review
-    /// tries again.
-    pub(super) fn take_awaited_locks(
-        self: &Arc<Self>,
-        inner: &mut Inner,
-        now: Time,
-        silent: &BTreeSet<SessionId>,
-    ) {
-        for &session in silent {
+    /// Makes the silent sessions forfeit what others wait for. This runs after each change of the table,
+    /// so a waiter pays for one commit. After a failure, the next review tries again.
+    pub(super) fn take_awaited_locks(self: &Arc<Self>, inner: &mut Inner, now: Time) {
+        let silent = inner.review.kept.clone();
+        for &session in &silent {
             let counts =
                 |waiter| !silent.contains(&waiter) && !self.was_cut_off(inner, waiter, now);
             let due =
@@ -78,10 +73,13 @@ impl Server {
                     "taking shared locks from a silent client"
                 );
                 let command = RetentionCommand::Forfeit { session, locks };
-                let _ = server.commit_retention(&command, deadline).await;
+                let committed = server.commit_retention(&command, deadline).await;
                 let mut inner = server.inner.lock();
                 inner.review.forfeiting.remove(&session);
                 server.flush_events(&mut inner);
+                if committed.is_ok() {
+                    server.take_awaited_locks(&mut inner, server.world.clock.now());
+                }
             });
         }
     }

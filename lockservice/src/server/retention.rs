@@ -50,6 +50,8 @@ pub(super) struct Review {
     is_committing: bool,
     /// The sessions for which a [`RetentionCommand::Forfeit`] is in flight.
     pub(super) forfeiting: BTreeSet<SessionId>,
+    /// The silent sessions that the last review has kept.
+    pub(super) kept: BTreeSet<SessionId>,
 }
 
 impl Server {
@@ -182,7 +184,8 @@ impl Server {
             }
         }
         self.record_silence(inner, now, &retained, &kept);
-        self.take_awaited_locks(inner, now, &kept);
+        inner.review.kept.clone_from(&kept);
+        self.take_awaited_locks(inner, now);
         kept
     }
 
