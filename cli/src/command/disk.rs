@@ -180,7 +180,7 @@ impl Context<'_> {
         }
         let progress = DrainProgress::new(world, output);
         let on_step = |step: drain::Step<'_>| progress.show(step);
-        drain::remove_block_servers(world, &client, &[server.0], timeout, &on_step).await?;
+        server::internal::remove_disk(world, &client, server.0, timeout, &on_step).await?;
         drop(progress);
         datadir::record_server(&self.cluster, server.0, false)?;
         let mut shown = "its disk".to_owned();

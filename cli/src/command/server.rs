@@ -140,6 +140,7 @@ async fn drain(world: &World, target: &ServerTarget, timeout: Duration, output: 
     let on_wait =
         |new: ServerId| output.line(&format!("waiting for block server {new} to register"));
     drain::start(world, &client, target.server, timeout, on_wait).await?;
+    let last_left = std::cell::Cell::new(0);
     let poll = async || {
         let servers = admin::servers(world, &client, timeout).await?;
         let Some(row) = servers.iter().find(|row| row.0.server.0 == target.server) else {
@@ -148,7 +149,10 @@ async fn drain(world: &World, target: &ServerTarget, timeout: Duration, output: 
                 format!("there is no block server {}", target.server),
             ));
         };
-        Ok((row.0.groups, backlog_bytes(&servers)))
+        // A server that goes down meanwhile is not empty.
+        let left = server::internal::groups_left(&row.0);
+        last_left.set(left.unwrap_or_else(|| last_left.get().max(row.0.groups)));
+        Ok((last_left.get(), backlog_bytes(&servers)))
     };
     let stall_message = |left: u32| {
         format!(

@@ -3,6 +3,7 @@
 
 pub mod cluster_state;
 mod connect;
+pub(crate) mod leaving;
 pub mod observer;
 pub mod raft_admin;
 pub mod raft_groups;

@@ -1,6 +1,11 @@
 //! Moves the replicas off block servers, and removes the servers.
 
-use std::time::Duration;
+pub(crate) mod internal;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use blockstore::{
     ids::ServerId,
@@ -12,6 +17,7 @@ use client::{
 };
 use world::World;
 
+use self::internal::groups_left;
 use crate::admin::{self, Connect, is_up};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -40,8 +46,8 @@ pub enum Step<'a> {
     RemovedCoordinator(u64),
 }
 
-/// Drains and removes the servers `ids`. One that is down needs no drain, unless it has the only
-/// copy of a group. Fails if nothing moves for `timeout`.
+/// Drains and removes the servers `ids`. One that is down from the start needs no drain, unless it has
+/// the only copy of a group. Fails if nothing moves for `timeout`.
 pub async fn remove_block_servers(
     world: &World,
     cluster: &dyn Connect,
@@ -49,21 +55,58 @@ pub async fn remove_block_servers(
     timeout: Duration,
     on_step: &impl Fn(Step<'_>),
 ) -> Outcome {
-    let mut last = None;
-    let mut changed_at = world.clock.now();
+    remove_unless_restarting(world, cluster, (ids, BTreeSet::new()), timeout, on_step).await
+}
+
+/// As [`remove_block_servers`]. A server that was `running`, or has since renewed its lease, is never
+/// taken for a dead one.
+pub(crate) async fn remove_unless_restarting(
+    world: &World,
+    cluster: &dyn Connect,
+    (ids, mut running): (&[u64], BTreeSet<ServerId>),
+    timeout: Duration,
+    on_step: &impl Fn(Step<'_>),
+) -> Outcome {
+    let (mut last, mut last_absent) = (None, None);
+    let (mut changed_at, mut leases) = (world.clock.now(), BTreeMap::new());
     let on_wait = |reason: &str| on_step(Step::Waiting(reason));
     loop {
         let rows = admin::servers(world, cluster, timeout).await?;
         let all: Vec<ServerInfo> = rows.into_iter().map(|row| row.0).collect();
-        let mut groups = None;
+        for ServerInfo { server, lease_left, .. } in &all {
+            if leases.insert(*server, *lease_left).is_some_and(|before| before < *lease_left) {
+                running.insert(*server);
+            }
+        }
+        let (mut groups, mut absent) = (None, None);
         for server in all.iter().filter(|server| ids.contains(&server.server.0)) {
-            if step(world, cluster, server, timeout, on_wait).await? {
+            if groups_left(server).is_none() && running.contains(&server.server) {
+                absent = Some(server.server);
+                groups.get_or_insert(0);
+            } else if step(world, cluster, server, timeout, on_wait).await? {
                 on_step(Step::RemovedBlockServer(server.server));
             } else {
-                *groups.get_or_insert(0) += server.groups;
+                *groups.get_or_insert(0) += groups_left(server).unwrap_or(0);
             }
         }
         let Some(groups) = groups else { break };
+        if let Some(server) = absent {
+            let now = world.clock.now();
+            let reason = format!("block server {server} has stopped during its drain");
+            let since = *last_absent.get_or_insert_with(|| {
+                on_wait(&reason);
+                now
+            });
+            if now.since(since) > timeout {
+                let remedy = "start it again, and repeat this command. If it is lost for good, \
+                              repeating the command now gives up its copies";
+                return Err(Failure::new(Kind::Failed, format!("{reason}: {remedy}")));
+            }
+            changed_at = now;
+            world.clock.sleep(POLL_INTERVAL).await;
+            continue;
+        }
+        last_absent = None;
         let bytes: u64 = all.iter().map(|server| server.owed).sum();
         let now = world.clock.now();
         if last.replace((groups, bytes)) != Some((groups, bytes)) {
@@ -96,8 +139,8 @@ async fn step(
     on_wait: impl FnOnce(&str),
 ) -> Outcome<bool> {
     let id: ServerId = server.server;
-    let is_drained = server.state == ServerState::Draining && server.groups == 0;
-    if is_drained || matches!(server.state, ServerState::Down | ServerState::Expected) {
+    let is_drained = server.state == ServerState::Draining && groups_left(server) == Some(0);
+    if is_drained || groups_left(server).is_none() {
         admin::remove_block_server(world, cluster, id, timeout, on_wait).await?;
         return Ok(true);
     }

@@ -35,4 +35,5 @@ pub mod internal {
     pub use crate::admin::observer::tasks::background_tasks;
     pub use crate::admin::remaining::check_without_coordinator;
     pub use crate::check::{Check, Checked, Contents};
+    pub use crate::drain::internal::{groups_left, remove_disk};
 }

@@ -1,5 +1,4 @@
-//! A snapshot of the cluster's servers and sessions, and the checks that keep `plumeria node` from
-//! losing data or a majority.
+//! A snapshot of the cluster's servers and sessions.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -8,11 +7,14 @@ use blockstore::{
     protocol::link::{Chain, ReplicaState},
 };
 use client::{config::Client, failure::Outcome, remote::Remote};
-use nodes::NodeRecord;
 use wire::{Role, rights::SessionOwner};
 use world::World;
 
-use super::{is_up, rows::SessionRow};
+use super::{
+    is_up,
+    leaving::{Facts, Member},
+    rows::SessionRow,
+};
 use crate::admin;
 
 /// The servers and sessions of a cluster at one moment.
@@ -63,67 +65,25 @@ impl ClusterState {
         mounts.map(|row| row.location.clone()).collect()
     }
 
-    /// Checks that the coordinators keep a majority without coordinator `id`, which either stays a
-    /// member or `leaves`.
-    pub(crate) fn check_majority_without(&self, id: u64, leaves: bool) -> Result<(), String> {
-        if !self.coordinators.contains_key(&id) {
-            return Ok(());
-        }
-        let members = self.coordinators.len() - usize::from(leaves);
-        let up = self.coordinators.iter().filter(|(other, up)| **other != id && **up).count();
-        if up > members / 2 {
-            return Ok(());
-        }
-        Err(format!(
-            "without coordinator {id}, {up} of {members} coordinators would be up, which is no \
-             majority; start or add another first"
-        ))
-    }
-
-    /// Checks that the coordinator and the block servers of a node can all be removed.
-    pub(crate) fn check_removal(&self, record: &NodeRecord) -> Result<(), String> {
-        record.coordinator().map_or(Ok(()), |id| self.check_majority_without(id, true))?;
-        let own = record.block_servers();
-        let (own, others): (Vec<&ServerInfo>, Vec<&ServerInfo>) = self
-            .servers
-            .iter()
-            .filter(|row| is_up(row))
-            .partition(|row| own.contains(&row.server.0));
-        let targets = others.iter().filter(|row| row.state != ServerState::Draining).count();
-        let replicas = usize::from(self.view.replication);
-        // The replicas of a dead machine are missing already.
-        if own.is_empty() || targets >= replicas {
-            return Ok(());
-        }
-        Err(format!(
-            "each block has {replicas} replicas, and the other block servers that are up number \
-             {targets}; join another machine first, or run `plumeria volume replicas`"
-        ))
-    }
-
-    /// Checks that no group has its only current replicas on those of a node's servers that are
-    /// down.
-    pub(crate) fn check_copies(&self, record: &NodeRecord) -> Result<(), String> {
-        let mut down = record.block_servers();
-        down.retain(|id| !self.servers.iter().any(|row| row.server.0 == *id && is_up(row)));
-        self.check_copy_outside(&down).map_err(|reason| format!("{reason}; start it again"))
-    }
-
-    /// Checks that every group has a current replica on another node.
-    pub(crate) fn check_other_copy(&self, record: &NodeRecord) -> Result<(), String> {
-        self.check_copy_outside(&record.block_servers())
-    }
-
-    fn check_copy_outside(&self, servers: &[u64]) -> Result<(), String> {
-        let is_only_there = |chain: &&Chain| {
-            let best = chain.members.iter().map(|member| member.standing).min();
-            let best = best.filter(|best| *best < ReplicaState::Syncing);
-            let mut current = chain.members.iter().filter(|member| Some(member.standing) == best);
-            best.is_some() && current.all(|member| servers.contains(&member.server.0))
+    /// What decides about a departure, apart from faults and maintenance.
+    pub(crate) fn facts(&self) -> Facts {
+        let coordinator =
+            |(id, is_up): (&u64, &bool)| (*id, Member { is_up: *is_up, ..Member::default() });
+        let block_server = |info: &ServerInfo| {
+            let is_draining = info.state == ServerState::Draining;
+            (info.server.0, Member { is_up: is_up(info), is_draining, ..Member::default() })
         };
-        match self.view.chains.iter().filter(is_only_there).count() {
-            0 => Ok(()),
-            groups => Err(format!("it has the only current copy of {groups} placement groups")),
+        let current_copies = |chain: &Chain| {
+            let best = chain.members.iter().map(|member| member.standing).min();
+            let best = best.filter(|best| *best < ReplicaState::Syncing)?;
+            let current = chain.members.iter().filter(|member| member.standing == best);
+            Some(current.map(|member| member.server.0).collect())
+        };
+        Facts {
+            coordinators: self.coordinators.iter().map(coordinator).collect(),
+            block_servers: self.servers.iter().map(block_server).collect(),
+            copies: usize::from(self.view.replication),
+            groups: self.view.chains.iter().filter_map(current_copies).collect(),
         }
     }
 }

@@ -1,113 +1,162 @@
-//! Checks that the remaining servers work, before an operator takes others out of service.
+//! Collects the facts about the remaining servers, before an operator takes others out of service.
 //!
 //! A server with a hung disk still counts as up, and one that leaves may relay between two others.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
+use blockstore::{ids::ServerId, protocol::identity::MapStatus};
 use client::{
     config::Client,
-    coordinators::survey::Survey,
     failure::{Failure, Kind, Outcome},
 };
 use futures_util::future::join_all;
 use metrics::catalog;
 use monitor::{DiskFault, Finding, Role, Server};
 use nodes::NodeRecord;
-use wire::NodeId;
 use world::{Address, World};
 
-use super::observer::{Contents, LEADER_TIMEOUT, Observation, Observer};
+use super::{
+    cluster_state::ClusterState,
+    leaving::{Departure, Facts, Leaving},
+    map_status,
+    observer::{Contents, LEADER_TIMEOUT, Observation, Observer},
+};
 
 /// A server that is only busy passes the check within this time.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Fails if a running server that must do the work of coordinator `id` has a fault.
+/// Fails unless coordinator `id` may be removed.
 pub async fn check_without_coordinator(world: &World, client: &Client, id: u64) -> Outcome {
-    check_without(world, client, &[(Role::Coordinator, id)], LEADER_TIMEOUT).await
+    let leaving = Leaving { coordinator: Some(id), block_servers: Vec::new() };
+    check_without(world, client, (&leaving, Departure::Removal), LEADER_TIMEOUT).await.map(drop)
 }
 
-/// The same for all servers of a node.
+/// Fails unless block server `id` may be drained and removed. A fault of another server only delays
+/// the drain, and must not keep a failing disk in the cluster. Returns the server if it serves.
+pub(crate) async fn check_without_disk(
+    world: &World,
+    client: &Client,
+    id: u64,
+    timeout: Duration,
+) -> Outcome<BTreeSet<ServerId>> {
+    let leaving = Leaving { coordinator: None, block_servers: vec![id] };
+    let map = map_status(world, client, timeout).await?;
+    let facts = collect(world, client, (&leaving, &map), timeout).await?;
+    decide(&facts, &leaving, Departure::Removal)
+}
+
+/// Fails unless all servers of a node may leave. Returns those of its block servers that serve.
 pub(crate) async fn check_without_node(
     world: &World,
     client: &Client,
-    node: &NodeRecord,
+    (node, departure): (&NodeRecord, Departure),
     timeout: Duration,
-) -> Outcome {
-    let block_servers = node.block_servers().into_iter().map(|id| (Role::Block, id));
-    let servers = block_servers.chain(node.coordinator().map(|id| (Role::Coordinator, id)));
-    check_without(world, client, &Vec::from_iter(servers), timeout).await
+) -> Outcome<BTreeSet<ServerId>> {
+    let leaving = Leaving { coordinator: node.coordinator(), block_servers: node.block_servers() };
+    check_without(world, client, (&leaving, departure), timeout).await
 }
 
 #[world::internal::compile_once]
 async fn check_without(
     world: &World,
     client: &Client,
-    leaving: &[(Role, u64)],
+    (leaving, departure): (&Leaving, Departure),
     timeout: Duration,
-) -> Outcome {
+) -> Outcome<BTreeSet<ServerId>> {
     let observer = Observer::new(world, client)?;
-    let Observation { state, conditions, contents, survey, .. } = observer.observe(timeout).await;
-    if let Ok(contents) = &contents {
-        check_maintenance(contents, &survey, leaving)?;
-    }
-    // The faults of coordinators are known without a leader too.
-    let has_block_server = leaving.iter().any(|(role, _)| *role == Role::Block);
-    let mut broken_paths = if has_block_server { contents?.map.broken_paths } else { Vec::new() };
-    broken_paths.retain(|(to, _)| !leaving.contains(&(Role::Block, to.0)));
+    let Observation { state, conditions, contents, .. } = observer.observe(timeout).await;
+    let contents = contents?;
+    let is_leaving = |server: &Server| match server.role {
+        Role::Coordinator => leaving.coordinator == Some(server.node),
+        Role::Block => leaving.block_servers.contains(&server.node),
+        Role::Worker | Role::Mount => false,
+    };
     let running = state.servers.iter().filter(|server| server.up);
-    let (leaving, mut remaining): (Vec<&Server>, Vec<&Server>) =
-        running.partition(|server| leaving.contains(&(server.role, server.node)));
-    remaining.retain(|server| leaving.iter().any(|it| it.role == server.role));
-    let leaving_hosts: Vec<_> = leaving.iter().map(|server| host(&server.address)).collect();
+    let (own, mut remaining): (Vec<&Server>, Vec<&Server>) = running.partition(|it| is_leaving(it));
+    remaining.retain(|server| own.iter().any(|it| it.role == server.role));
+    let leaving_hosts: Vec<_> = own.iter().map(|server| host(&server.address)).collect();
     let deadline = world.clock.now() + BUSY_TIMEOUT;
-    let check = async |server: &Server| {
-        let refusal = |fault: &str| {
-            let address = &server.address;
-            let message =
-                format!("{server} ({address}) has a fault: {fault}; see `plumeria health`");
-            Err(Failure::new(Kind::Failed, message))
-        };
+    let fault_of = async |server: &Server| {
         if let Some(fault) = conditions.findings.iter().find_map(|it| lasting_fault(it, server)) {
-            return refusal(fault);
+            return Some(fault.to_owned());
         }
-        if server.role == Role::Block && broken_paths.iter().any(|(_, from)| from.0 == server.node)
+        let mut broken_paths = contents.map.broken_paths.iter();
+        if server.role == Role::Block
+            && broken_paths
+                .any(|(to, from)| from.0 == server.node && !leaving.block_servers.contains(&to.0))
         {
-            return refusal("it cannot reach another block server");
+            return Some("it cannot reach another block server".to_owned());
         }
-        while let Some(fault) = find_fault(&observer, server, &leaving_hosts).await {
+        loop {
+            let fault = find_fault(&observer, server, &leaving_hosts).await?;
             if world.clock.now() >= deadline {
-                return refusal(&fault);
+                return Some(fault);
             }
             world.clock.sleep(RETRY_INTERVAL).await;
         }
-        Ok(())
     };
-    let mut checks = Vec::new();
-    for server in remaining {
-        checks.push(check(server));
+    let mut searches = Vec::new();
+    for server in &remaining {
+        searches.push(fault_of(server));
     }
-    join_all(checks).await.into_iter().collect()
+    let faults = join_all(searches).await;
+
+    // Last, because the search can take seconds.
+    let mut facts = collect(world, client, (leaving, &contents.map), timeout).await?;
+    note_maintenance(&mut facts, &contents);
+    for (server, fault) in remaining.into_iter().zip(faults) {
+        let Facts { coordinators, block_servers, .. } = &mut facts;
+        let members = if server.role == Role::Block { block_servers } else { coordinators };
+        let describe = |fault| {
+            format!("{server} ({}) has a fault: {fault}; see `plumeria health`", server.address)
+        };
+        members.entry(server.node).and_modify(|member| member.fault = fault.map(describe));
+    }
+    decide(&facts, leaving, departure)
 }
 
-/// Fails if the remaining coordinators need a machine in maintenance, which may go off at any time.
-fn check_maintenance(contents: &Contents, survey: &Survey, leaving: &[(Role, u64)]) -> Outcome {
-    let (removed, remaining): (Vec<NodeId>, Vec<NodeId>) =
-        survey.members().into_iter().partition(|id| leaving.contains(&(Role::Coordinator, id.0)));
-    let machine_in_maintenance = |id: &NodeId| {
-        let machine = contents.nodes.iter().find(|it| it.coordinator() == Some(id.0))?.node;
-        contents.map.maintenance.iter().any(|it| it.machine == machine).then_some(machine)
-    };
-    let Some(machine) = remaining.iter().find_map(machine_in_maintenance) else { return Ok(()) };
-    let stays_up = |id: &&NodeId| survey.has_replied(**id) && machine_in_maintenance(id).is_none();
-    if removed.is_empty() || remaining.iter().filter(stays_up).count() > remaining.len() / 2 {
-        return Ok(());
+fn decide(facts: &Facts, leaving: &Leaving, departure: Departure) -> Outcome<BTreeSet<ServerId>> {
+    facts.decide(leaving, departure).map_err(|reason| Failure::new(Kind::Failed, reason))?;
+    let serving = facts.block_servers.iter().filter(|(_, it)| it.is_up && it.answers);
+    Ok(serving.map(|(id, _)| ServerId(*id)).collect())
+}
+
+/// Reads the facts that need no search for faults. The map cannot tell whether a server runs: it may
+/// have died with a lease, or wait outside its chains.
+async fn collect(
+    world: &World,
+    client: &Client,
+    (leaving, map): (&Leaving, &MapStatus),
+    timeout: Duration,
+) -> Outcome<Facts> {
+    let (state, observer) =
+        (ClusterState::read(world, client, timeout).await?, Observer::new(world, client)?);
+    let mut facts = state.facts();
+    for server in &state.servers {
+        let Some(member) = facts.block_servers.get_mut(&server.server.0) else { continue };
+        let mut maintenances = map.maintenance.iter();
+        member.maintenance =
+            maintenances.find(|it| it.servers.contains(&server.server)).map(|it| it.machine);
+        member.is_excluded = map.slow.contains(&server.server);
+        if let Some(address) = &server.address
+            && leaving.block_servers.contains(&server.server.0)
+            && (member.is_up || member.maintenance.is_some())
+        {
+            member.answers = observer.fetch_report(Role::Block, &address.to_string()).await.is_ok();
+        }
     }
-    let message = format!(
-        "node {machine} is in maintenance, and the others would be no majority; end that first \
-         with `plumeria node resume`"
-    );
-    Err(Failure::new(Kind::Failed, message))
+    Ok(facts)
+}
+
+fn note_maintenance(facts: &mut Facts, contents: &Contents) {
+    let is_in_maintenance =
+        |node: &&NodeRecord| contents.map.maintenance.iter().any(|it| it.machine == node.node);
+    for node in contents.nodes.iter().filter(is_in_maintenance) {
+        if let Some(member) = node.coordinator().and_then(|id| facts.coordinators.get_mut(&id)) {
+            member.maintenance = Some(node.node);
+        }
+    }
 }
 
 fn lasting_fault(finding: &Finding, server: &Server) -> Option<&'static str> {

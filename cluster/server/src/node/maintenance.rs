@@ -18,7 +18,7 @@ use world::World;
 use super::removal::select;
 use crate::{
     admin::{
-        self, Connect, cluster_state::ClusterState, raft_admin::RaftAdmin,
+        self, Connect, cluster_state::ClusterState, leaving::Departure, raft_admin::RaftAdmin,
         remaining::check_without_node,
     },
     drain::describe_backlog,
@@ -102,7 +102,6 @@ impl<'a> Target<'a> {
     /// maintenance. Returns the coordinators of those, and this machine's maintenance.
     async fn check_majority(&self) -> Outcome<(Vec<NodeId>, Option<Maintenance>)> {
         let Self { world, client, record, timeout, .. } = self;
-        let mut state = ClusterState::read(world, client, *timeout).await?;
         let all = admin::map_status(world, client, *timeout).await?.maintenance;
         let (mut own, others): (Vec<_>, Vec<_>) =
             all.into_iter().partition(|it| it.machine == record.node);
@@ -110,17 +109,7 @@ impl<'a> Target<'a> {
         let in_maintenance = |node: &&NodeRecord| others.iter().any(|it| it.machine == node.node);
         let away: Vec<u64> =
             nodes.iter().filter(in_maintenance).filter_map(NodeRecord::coordinator).collect();
-        for (id, is_up) in &mut state.coordinators {
-            *is_up &= !away.contains(id);
-        }
-        let check =
-            record.coordinator().map_or(Ok(()), |id| state.check_majority_without(id, false));
-        check.map_err(|reason| {
-            let hint =
-                others.first().map(|it| format!(", or end the maintenance of node {}", it.machine));
-            Failure::new(Kind::Failed, reason + &hint.unwrap_or_default())
-        })?;
-        check_without_node(world, client, record, *timeout).await?;
+        check_without_node(world, client, (record, Departure::Maintenance), *timeout).await?;
         Ok((away.into_iter().map(NodeId).collect(), own.pop()))
     }
 

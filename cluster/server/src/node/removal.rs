@@ -1,7 +1,8 @@
 //! Removes and revokes the machines of a secured cluster.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
+use blockstore::{ids::ServerId, map::Setting};
 use client::{
     config::Client,
     failure::{Failure, Kind, Outcome},
@@ -11,7 +12,10 @@ use nodes::{Catalog, NodeRecord, TlsDir};
 use world::World;
 
 use crate::{
-    admin::{self, cluster_state::ClusterState, raft_admin, remaining::check_without_node},
+    admin::{
+        self, cluster_state::ClusterState, leaving::Departure, raft_admin,
+        remaining::check_without_node,
+    },
     drain::{self, Step},
 };
 
@@ -72,20 +76,27 @@ impl<'a> Target<'a> {
                 tool.location
             )));
         }
-        let check = state.check_removal(record).and_then(|()| state.check_copies(record));
-        check.map_err(|reason| refusal(format!("cannot remove {title}: {reason}")))?;
-        self.check_remaining("remove").await?;
-        drain::remove_block_servers(world, client, &record.block_servers(), *timeout, &on_step)
-            .await?;
+        let running = self.check_remaining(Departure::Removal).await?;
+        drain::remove_unless_restarting(
+            world,
+            client,
+            (&record.block_servers(), running),
+            *timeout,
+            &on_step,
+        )
+        .await?;
         if let Some(id) = record.coordinator() {
             // A drain can take hours, in which other coordinators may have failed.
             let state = ClusterState::read(world, client, *timeout).await?;
-            state.check_majority_without(id, true).map_err(refusal)?;
             if state.coordinators.contains_key(&id) {
-                self.check_remaining("remove").await?;
+                self.check_remaining(Departure::Removal).await?;
                 raft_admin::remove_coordinator(world, client, id, *timeout).await?;
                 on_step(Step::RemovedCoordinator(id));
             }
+        }
+        let maintenances = admin::map_status(world, client, *timeout).await?.maintenance;
+        if maintenances.iter().any(|it| it.machine == record.node) {
+            admin::configure(world, client, Setting::EndMaintenance(record.node), *timeout).await?;
         }
         self.catalog.remove(record).await?;
         Ok(())
@@ -93,26 +104,27 @@ impl<'a> Target<'a> {
 
     /// Revokes the node's certificate. Without `force`, keeps a majority and a copy of all data.
     pub async fn revoke(&self, force: bool) -> Outcome {
-        let Self { world, client, record, title, timeout, .. } = self;
+        let record = &self.record;
         let has_servers = record.coordinator().is_some() || !record.block_servers().is_empty();
         if has_servers && !force {
-            let state = ClusterState::read(world, client, *timeout).await?;
-            let majority =
-                record.coordinator().map_or(Ok(()), |id| state.check_majority_without(id, false));
-            majority.and_then(|()| state.check_other_copy(record)).map_err(|reason| {
-                refusal(format!(
-                    "cannot revoke {title}: {reason}; use `plumeria node remove`, or pass --force"
-                ))
+            self.check_remaining(Departure::Revocation).await.map_err(|failure| {
+                match failure.kind {
+                    Kind::Failed => {
+                        refusal(format!("{failure:#}; use `plumeria node remove`, or pass --force"))
+                    }
+                    _ => failure,
+                }
             })?;
-            self.check_remaining("revoke").await?;
         }
         self.catalog.revoke(record.node).await?;
         Ok(())
     }
 
-    async fn check_remaining(&self, verb: &str) -> Outcome {
-        let check = check_without_node(self.world, &self.client, &self.record, self.timeout).await;
-        check.map_err(|failure| failure.context(format!("cannot {verb} {}", self.title)))
+    async fn check_remaining(&self, departure: Departure) -> Outcome<BTreeSet<ServerId>> {
+        let Self { world, client, record, title, timeout, .. } = self;
+        let verb = if departure == Departure::Revocation { "revoke" } else { "remove" };
+        let check = check_without_node(world, client, (record, departure), *timeout).await;
+        check.map_err(|failure| failure.context(format!("cannot {verb} {title}")))
     }
 }
 
