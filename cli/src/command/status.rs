@@ -32,6 +32,9 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
+/// The pause before `health` looks again at a problem. An election ends within it.
+const SECOND_LOOK_DELAY: Duration = Duration::from_secs(1);
+
 /// Without `--details`, how many mounts are listed, and how many servers of a role that are not up.
 const MAX_LISTED: usize = 6;
 
@@ -77,9 +80,16 @@ pub(crate) async fn health(
     let name = default_cluster::locate(request.cluster.cluster.as_deref())?;
     let observer = Observer::new(world, &Client::find(&name)?)?.named(&name);
     let (deadline, mut print_at) = (world.clock.now() + timeout, world.clock.now());
+    let mut is_first_look = !request.wait;
     let health = loop {
+        let began = world.clock.now();
         let observation = observer.observe(timeout.min(LEADER_TIMEOUT)).await;
         let (health, now) = (observation.health(), world.clock.now());
+        let has_time = now + SECOND_LOOK_DELAY + now.since(began) < deadline;
+        if std::mem::take(&mut is_first_look) && health.state != Verdict::Healthy && has_time {
+            world.clock.sleep(SECOND_LOOK_DELAY).await;
+            continue;
+        }
         if !request.wait || health.state == Verdict::Healthy || now >= deadline {
             break health;
         }

@@ -46,7 +46,14 @@ impl Health {
     pub fn with_conditions(cluster: &ClusterState, conditions: &Conditions) -> Self {
         let mut problems = Vec::from_iter(outage::problem(cluster, conditions));
         problems.extend(losses::problems(cluster, conditions));
-        problems.extend(conditions.findings.iter().map(|it| findings::problem(it, conditions)));
+        problems.extend(conditions.findings.iter().map(|finding| {
+            let problem = findings::problem(finding, conditions);
+            let blocks = half_failures::stops_writes(finding, cluster);
+            Problem {
+                severity: if blocks { Verdict::Unavailable } else { problem.severity },
+                ..problem
+            }
+        }));
         problems.extend(servers::problems(cluster, conditions));
         problems.extend(copies::problem(cluster, conditions));
         for reason in &cluster.refusals {

@@ -2,12 +2,22 @@
 
 use super::problem::{Problem, degraded};
 use crate::{
-    cluster::Session,
+    cluster::{ClusterState, Session},
     conditions::Conditions,
-    finding::{DiskFault, PathFault},
+    finding::{DiskFault, Finding, PathFault},
     format,
     report::Role,
 };
+
+/// Whether `finding` is the hung disk of a block server that is still in its chains.
+pub(super) fn stops_writes(finding: &Finding, cluster: &ClusterState) -> bool {
+    let Finding::Disk { role: Role::Block, node, fault: DiskFault::Stalled(_), .. } = finding
+    else {
+        return false;
+    };
+    !cluster.slow_servers.contains(node)
+        && cluster.servers_of(Role::Block).any(|server| server.node == *node && server.up)
+}
 
 pub(super) fn disk(
     (role, node): (Role, u64),

@@ -156,6 +156,16 @@ fn silent_mount_may_be_waiting() {
 }
 
 #[test]
+fn hung_disk_makes_the_cluster_unavailable_until_it_has_left_its_chains() {
+    let (directory, fault) = (String::new(), crate::DiskFault::Stalled(9));
+    let findings = vec![Finding::Disk { role: Role::Block, node: 12, directory, fault }];
+    let (mut cluster, conditions) = (cluster(), Conditions { findings, ..Conditions::default() });
+    assert_eq!(Health::with_conditions(&cluster, &conditions).state, Verdict::Unavailable);
+    cluster.slow_servers.push(12);
+    assert_eq!(Health::with_conditions(&cluster, &conditions).state, Verdict::Degraded);
+}
+
+#[test]
 fn coordinator_with_a_stalled_disk_is_no_part_of_a_majority() {
     let (directory, fault) = (String::new(), crate::DiskFault::Stalled(9));
     let findings = vec![Finding::Disk { role: Role::Coordinator, node: 3, directory, fault }];
