@@ -142,7 +142,7 @@ impl Executor {
         let rng = self.rng.fork();
         let world = World {
             clock: Arc::new(SimClock { skew, shared: Arc::clone(&self.shared) }),
-            net: Arc::new(Unsupported),
+            net: Arc::new(unsupported::NoSockets::default()),
             disk: Arc::new(Unsupported),
             tasks: Arc::new(SimTasks { machine: id, shared: Arc::downgrade(&self.shared) }),
             dice: Arc::new(SimRng {

@@ -9,6 +9,7 @@ pub(crate) mod authority;
 pub(crate) mod cluster;
 pub(crate) mod faults;
 mod history;
+pub(crate) mod links;
 pub mod live_cluster;
 pub(crate) mod map_group;
 pub(crate) mod net;

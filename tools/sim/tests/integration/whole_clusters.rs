@@ -70,6 +70,16 @@ fn cluster_works_around_each_half_failure() {
 }
 
 #[test]
+fn cluster_keeps_slow_links_busy_with_useful_bytes() {
+    let options = Options { strikes: Some(0), ..Options::default() };
+    // These seeds have the phase.
+    for seed in [1, 17] {
+        let report = Cluster::run(seed, &options).unwrap_or_else(|error| panic!("{error}"));
+        assert_eq!(report.of("large transfers on slow links"), 1);
+    }
+}
+
+#[test]
 fn cluster_schedules_reload_mounts() {
     let (mut total, options) =
         (Report::default(), Options { strikes: Some(2), ..Options::default() });

@@ -7,23 +7,31 @@ use std::{
 };
 
 use async_trait::async_trait;
-use world::{Address, Disk, File, Listener, Net, OpenMode, Stream, disk::Space};
+use world::{Address, Disk, File, Listener, Net, OpenMode, Stream, disk::Space, internal::Budget};
 
-/// Implements [`Net`] and [`Disk`] by returning `ErrorKind::Unsupported`.
+/// Implements [`Disk`] by returning `ErrorKind::Unsupported`.
 pub(crate) struct Unsupported;
+
+/// The same for [`Net`]. Calls that are passed in memory still use the process's budget.
+#[derive(Default)]
+pub(super) struct NoSockets(Budget);
 
 fn unsupported<T>() -> io::Result<T> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
 #[async_trait]
-impl Net for Unsupported {
+impl Net for NoSockets {
     async fn listen(&self, _: &Address) -> io::Result<Box<dyn Listener>> {
         unsupported()
     }
 
     async fn connect(&self, _: &Address) -> io::Result<Box<dyn Stream>> {
         unsupported()
+    }
+
+    fn budget(&self) -> Option<&Budget> {
+        Some(&self.0)
     }
 }
 

@@ -37,6 +37,11 @@ const RESERVE: u64 = 32 << 20;
 const DIRTY_LIMIT: u64 = 512 << 10;
 const CLUSTER: u128 = 7;
 
+/// The address of server `id`. It is not local, so a client assumes nothing about its link.
+pub(crate) fn server_address(id: NodeAddr) -> Address {
+    Address::Tcp(([192, 0, 2, 1], id as u16).into())
+}
+
 /// A running server and its storage engine.
 #[derive(Clone)]
 pub(crate) struct Running {
@@ -280,7 +285,7 @@ impl Cluster {
                 let _ = task_world.disk.create_dir_all(path);
                 Ok(disk.index())
             };
-            let address = Address::Unix(format!("/server/{id}").into());
+            let address = server_address(id);
             let server =
                 ServerConfig { reserve: RESERVE, few, ..ServerConfig::new(ServerId(id), address) };
             let started = async {

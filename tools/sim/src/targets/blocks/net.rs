@@ -2,7 +2,8 @@
 //! encoding.
 //!
 //! Loss, delay and duplication are decided when a message is sent, and partitions when it arrives.
-//! A caller notices a loss only through its deadline.
+//! A caller notices a loss only through its deadline. As in the real transport, the time of a block request
+//! in the queue of a [link](super::links) does not count towards that.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,7 +35,10 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use world::{Address, Time, World};
 
-use super::faults::{Fault, FaultCounts};
+use super::{
+    faults::{Fault, FaultCounts},
+    links::{DOWN, Links, UP},
+};
 use crate::runtime::rng::Rng;
 
 /// A network address: a server's id, or a higher number for any other machine.
@@ -67,6 +71,7 @@ pub(crate) enum BadPort {
 pub(crate) struct Net {
     rng: Arc<Mutex<Rng>>,
     faults: Arc<Mutex<NetFaults>>,
+    pub(crate) links: Links,
     servers: Arc<Mutex<BTreeMap<NodeAddr, (World, Arc<dyn Service>)>>>,
     fault_counts: FaultCounts,
     /// The maximum latency without faults, in milliseconds.
@@ -79,6 +84,7 @@ impl Net {
         Self {
             rng: Arc::new(Mutex::new(rng)),
             faults: Arc::default(),
+            links: Links::default(),
             servers: Arc::default(),
             fault_counts,
             max_latency_millis,
@@ -116,6 +122,7 @@ impl Net {
 
     pub(crate) fn heal(&self) {
         *self.faults.lock() = NetFaults::default();
+        self.links.remove_limits();
     }
 
     /// Returns whether no partition, loss or delay is active.
@@ -176,7 +183,7 @@ impl Net {
     /// Waits for a message to travel over a link. Returns whether it arrived.
     pub(crate) async fn transmit(&self, world: &World, from: NodeAddr, to: NodeAddr) -> bool {
         let Some(delay) = self.latency() else { return false };
-        world.clock.sleep(delay).await;
+        world.clock.sleep(delay + self.links.enqueue((from, to), 0)).await;
         let cut = self.faults.lock().cut.get(&(from, to)).copied();
         if let Some(fault) = cut {
             self.fault_counts.add(fault);
@@ -210,7 +217,13 @@ pub(crate) struct Dialer {
 impl Dial for Dialer {
     fn dial(&self, server: ServerId, _: &Address) -> Arc<dyn Service> {
         let (net, world) = (self.net.clone(), self.world.clone());
-        Arc::new(ServerConnection { net, world, from: self.local, to: server.0 })
+        Arc::new(ServerConnection {
+            net,
+            world,
+            from: self.local,
+            to: server.0,
+            turns: Arc::default(),
+        })
     }
 }
 
@@ -220,11 +233,19 @@ struct ServerConnection {
     world: World,
     from: NodeAddr,
     to: NodeAddr,
+    /// Keeps the requests in order, and the replies.
+    turns: Arc<[tokio::sync::Mutex<()>; 2]>,
 }
 
 type Encoded = (u16, bytes::Bytes, bytes::Bytes);
 
 impl ServerConnection {
+    /// Sends the bytes of a request or a reply over the links. Returns how long that took.
+    async fn carry(&self, direction: usize, bytes: usize) -> Duration {
+        let ends = if direction == UP { (self.from, self.to) } else { (self.to, self.from) };
+        self.net.links.carry(&self.world, (ends, &self.turns[direction]), bytes).await
+    }
+
     /// Waits until a message of `bytes` has passed a bad port at either end, which may be never.
     async fn pass_ports(&self, bytes: usize) {
         let port = self.net.faults.lock().bad_port;
@@ -271,6 +292,7 @@ impl ServerConnection {
     ) -> Result<Reply, Unanswered> {
         let encoded = encode_request(&request);
         let time_left = deadline.since(self.world.clock.now());
+        let deadline = deadline + self.carry(UP, encoded.2.len()).await;
         let call = async {
             self.pass_ports(encoded.2.len()).await;
             if !self.net.transmit(&self.world, self.from, self.to).await {
@@ -290,10 +312,12 @@ impl ServerConnection {
             if !self.net.transmit(&self.world, self.to, self.from).await {
                 return None;
             }
-            decode_reply(kind, &head, body).ok()
+            Some((body.len(), decode_reply(kind, &head, body).ok()?))
         };
         let reply = await_reply(&self.world, deadline, call.boxed()).await;
-        reply.ok_or_else(|| Unanswered("lost".to_owned()))
+        let (bytes, reply) = reply.ok_or_else(|| Unanswered("lost".to_owned()))?;
+        self.carry(DOWN, bytes).await;
+        Ok(reply)
     }
 }
 
@@ -317,6 +341,7 @@ impl Service for ServerConnection {
             ExtendedRequest::Journal(_, JournalOp::Append { batch, .. }) => batch.bytes.len(),
             _ => 0,
         };
+        let deadline = deadline + self.carry(UP, bytes).await;
         let passed = self.world.until(deadline, self.pass_ports(bytes)).await;
         passed.map_err(|_| Unanswered("lost".to_owned()))?;
         let service_slot = Arc::new(Mutex::new(self.net.servers.lock().get(&self.to).cloned()));

@@ -28,6 +28,8 @@ pub(super) struct Features {
     pub(super) has_outages: bool,
     /// The daemons of mounts are replaced.
     pub(super) has_reloads: bool,
+    /// Every other client starts on a slow link, which lasts until the network is healed.
+    pub(super) has_slow_clients: bool,
 }
 
 impl Features {
@@ -47,6 +49,7 @@ impl Features {
                 has_disasters: rng.chance(30),
                 has_outages: rng.chance(70),
                 has_reloads: rng.chance(50),
+                has_slow_clients: rng.chance(25),
             },
             Scope::Files => Self {
                 takes_snapshots: seed % 4 == 1,
@@ -60,6 +63,7 @@ impl Features {
                 has_disasters: false,
                 has_outages: rng.chance(50),
                 has_reloads: rng.chance(50),
+                has_slow_clients: rng.chance(25),
             },
         }
     }

@@ -231,6 +231,13 @@ impl VirtualDisk for ObservedDisk {
         self.disk.has_snapshots().await
     }
 
+    fn flow(
+        &self,
+        direction: blockstore::internal::Direction,
+    ) -> Option<blockstore::internal::Flow> {
+        self.disk.flow(direction)
+    }
+
     fn hosts(&self, at: Offset) -> BTreeSet<String> {
         self.disk.hosts(at)
     }

@@ -15,6 +15,7 @@ mod read_replica;
 mod repository;
 mod services;
 mod setup;
+mod slow_links;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

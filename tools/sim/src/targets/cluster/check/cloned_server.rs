@@ -8,9 +8,9 @@ use blockstore::{
     protocol::link::{LinkError, MapLink as _, Registration, RestartState},
     store::Store as _,
 };
-use world::{Address, World};
+use world::World;
 
-use crate::targets::blocks::cluster::{LEASE, Running};
+use crate::targets::blocks::cluster::{LEASE, Running, server_address};
 
 /// The invariant's name in reports.
 pub(in crate::targets::cluster) const NAME: &str = "B10 a clone of a running server is refused";
@@ -23,7 +23,7 @@ pub(in crate::targets::cluster) fn registration(id: u64, original: &Running) -> 
         server: ServerId(id),
         directory: original.engine.directory(),
         start: u128::MAX,
-        address: Address::Unix(format!("/server/{id}").into()),
+        address: server_address(id),
         past: RestartState::Lost,
         space: original.engine.usage().space,
     }

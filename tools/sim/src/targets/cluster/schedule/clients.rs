@@ -18,6 +18,8 @@ use crate::{
     },
 };
 
+const SLOW_BYTES_PER_SECOND: u32 = 500_000;
+
 impl Schedule {
     /// Returns a connector for a command or a coordinator.
     pub(super) fn connector(&mut self, world: &World, addr: NodeAddr) -> Connector {
@@ -50,6 +52,9 @@ impl Schedule {
             return held.push(replaces);
         }
         let (client, mount) = self.start_client(replaces);
+        if self.features.has_slow_clients && client.is_multiple_of(2) {
+            self.servers.net.links.limit(mount.addr, SLOW_BYTES_PER_SECOND, &self.clock);
+        }
         if self.mounts.iter().all(|(live, _)| *live != self.writer) {
             self.writer = client;
         }
