@@ -14,6 +14,7 @@ import tempfile
 import time
 from pathlib import Path
 
+import slow_links
 from faults import COMMANDS, DISK_FAULTS, FAULTS, LINK_FAULTS, Fault
 from machines import CLIENTS, SERVERS, CheckFailed, Cluster, Problem, run, start, wait_until
 from writers import LARGE_BYTES, SMALL_BYTES, Writers
@@ -106,6 +107,8 @@ def run_in_namespaces(options: argparse.Namespace) -> None:
         cluster.wait_until_healthy()
         if options.overload:
             overload(cluster, options.overload)
+        elif options.slow_links:
+            slow_links.measure(options.faults, options.slow_links)
         else:
             print(f"{'fault':22} {'named':>7} {'large pause':>11} {'small pause':>11}")
             for name in options.faults or KINDS[options.kind]:
@@ -125,9 +128,12 @@ def main() -> None:
     parser.add_argument("--kind", choices=KINDS, default="all", help="unless faults are named")
     parser.add_argument("--hold", type=int, default=0, help="the least seconds that a fault lasts")
     parser.add_argument("--overload", type=int, help="seconds of overload, instead of the faults")
+    parser.add_argument(
+        "--slow-links", type=int, help="seconds for each transfer on a slow link, instead"
+    )
     parser.add_argument("--inside", help=argparse.SUPPRESS)
     options = parser.parse_args()
-    if unknown := set(options.faults) - set(FAULTS):
+    if unknown := set(options.faults) - set(slow_links.NAMES if options.slow_links else FAULTS):
         parser.error(f"there is no fault {unknown.pop()!r}")
     if options.inside:
         run_in_namespaces(options)
