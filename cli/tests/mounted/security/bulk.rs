@@ -149,9 +149,10 @@ pub(super) async fn check_table(callers: &Callers) {
     for caller in &callers.all {
         let connect = |me: &wire::Identity| Client::new(&caller.world, *me, head.clone());
         let clients: Vec<Client> = caller.identities.iter().map(connect).collect();
+        let clients = || caller.for_next_row(&clients, connect);
         for (name, request, allowed) in rows(version, caller.session.0, callers.foreign_session.0) {
             let mut outcome = Err(String::new());
-            for client in &clients {
+            for client in &clients() {
                 if outcome.is_err() {
                     outcome = send(caller, client, &request).await;
                 }
@@ -174,7 +175,7 @@ pub(super) async fn check_table(callers: &Callers) {
         .chain(extended_rows(version, caller.session.0, callers.foreign_session.0))
         {
             let mut outcome = Err(String::new());
-            for client in &clients {
+            for client in &clients() {
                 if outcome.is_err() {
                     let reply = client.call(request.clone(), caller.deadline()).await;
                     outcome = reply.map(drop).or_else(|error| classify(caller, &error));

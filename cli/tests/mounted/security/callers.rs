@@ -64,6 +64,18 @@ impl Caller {
         !contains("plain anonymous expired revoked foreign", self.name)
     }
 
+    /// The `open` clients, or new ones if its handshakes fail, because those back off.
+    pub(super) fn for_next_row<T: Clone>(
+        &self,
+        open: &[T],
+        connect: impl Fn(&Identity) -> T,
+    ) -> Vec<T> {
+        if self.has_valid_certificate() {
+            return open.to_vec();
+        }
+        self.identities.iter().map(connect).collect()
+    }
+
     pub(super) fn deadline(&self) -> Time {
         self.world.clock.now() + DEADLINE
     }

@@ -194,15 +194,17 @@ pub(super) async fn check(callers: &Callers) {
 
 /// Tries each row under every identity that the caller can claim, until one is served.
 async fn try_rows(callers: &Callers, caller: &Caller, mismatches: &mut Mismatches) {
-    let channels = |address, role| -> Vec<wire::Channel> {
-        let connect = |me: &wire::Identity| wire::channel_to(&caller.world, *me, address, role);
-        caller.identities.iter().map(connect).collect()
+    let connect = |address, role| {
+        move |me: &wire::Identity| wire::channel_to(&caller.world, *me, address, role)
     };
-    let coordinator = channels(&callers.coordinator, Role::Coordinator);
-    let worker = channels(&callers.worker, Role::Worker);
+    let servers = [(&callers.coordinator, Role::Coordinator), (&callers.worker, Role::Worker)];
+    let open: [Vec<wire::Channel>; 2] = servers
+        .map(|(address, role)| caller.identities.iter().map(connect(address, role)).collect());
     for (service, method, message, allowed) in rows(caller.session.0, callers.foreign_session.0) {
         let mut outcome = Err(String::new());
-        for channel in if service == WORKERS { &worker } else { &coordinator } {
+        let server = usize::from(service == WORKERS);
+        let (address, role) = servers[server];
+        for channel in &caller.for_next_row(&open[server], connect(address, role)) {
             if outcome.is_err() {
                 outcome =
                     grpc::call(caller, channel, &path(service, method), message.clone()).await;
