@@ -49,14 +49,13 @@ fn disks_change_and_machines_are_maintained_while_the_cluster_serves() {
     write_synced(&cluster.path("mnt/file"), "synced").unwrap();
 
     // `b` has no role but `block` and `worker`, and needs no token.
-    rejected(&cluster, "disk remove @b 201", 1, "add one first");
+    rejected(&cluster, "disk remove @b 201", 1, "servers that are up number 1");
     rejected(&cluster, "disk add @b @a/block", 2, "does not belong to this node");
     assert_eq!(run(&cluster, "disk replace @b @b/block --with @second")["node"], 202);
     assert_eq!(run(&cluster, "disk add @b @second")["changed"], false);
     await_disks(&cluster, "b", &[(202, "up")]);
     assert!(!cluster.path("b/block-201.toml").exists());
     rejected(&cluster, "disk add @b @b/block", 2, "which was removed");
-    rejected(&cluster, "disk remove @b 101", 1, "may not act as block server 101");
 
     // The disk is exchanged under its running server.
     fs::rename(cluster.path("second"), cluster.path("failed")).unwrap();
@@ -66,6 +65,8 @@ fn disks_change_and_machines_are_maintained_while_the_cluster_serves() {
 
     // The supervisor forgets a disk that is removed on another machine.
     assert_eq!(run(&cluster, "disk add @b @third")["server"], 203);
+    await_disks(&cluster, "b", &[(202, "up"), (203, "up")]);
+    rejected(&cluster, "disk remove @b 101", 1, "may not act as block server 101");
     run(&cluster, "disk remove @a 203");
     await_disks(&cluster, "b", &[(202, "up")]);
 

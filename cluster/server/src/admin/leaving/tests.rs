@@ -81,7 +81,7 @@ fn coordinators_keep_a_working_majority() {
             (_, false) => assert!(is_allowed, "{case:?}"),
             // A coordinator that is down adds nothing to the majority.
             (state, true) if !runs(state) && is_doubtful => {
-                assert!(is_allowed || !works, "{case:?}")
+                assert!(is_allowed || !works, "{case:?}");
             }
             _ => assert_eq!(is_allowed, works && !is_doubtful, "{case:?}"),
         }
