@@ -273,8 +273,13 @@ impl Executor {
 impl Drop for Executor {
     fn drop(&mut self) {
         // Tasks and timers hold references to the shared state; break the cycle.
-        let tasks = std::mem::take(&mut self.shared.0.lock().tasks);
-        drop(tasks);
+        // Dropping a task can spawn another one.
+        loop {
+            let tasks = std::mem::take(&mut self.shared.0.lock().tasks);
+            if tasks.is_empty() {
+                break;
+            }
+        }
         let timers = std::mem::take(&mut self.shared.0.lock().timers);
         drop(timers);
     }

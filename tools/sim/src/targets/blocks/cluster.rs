@@ -87,6 +87,7 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         // Break the reference cycle between the network and the servers.
         self.machines.keys().for_each(|id| self.net.detach(*id));
+        self.net.links.remove_limits();
     }
 }
 

@@ -24,7 +24,8 @@ use crate::{
 const ONCE: &str = "N1: a transfer sends each byte about once";
 const BUSY: &str = "N2: a transfer uses most of its link, and no call fails";
 const QUEUE: &str = "N3: a writer keeps the queue of its link short";
-const MAX_BYTES_PER_USEFUL_BYTE: f64 = 1.25;
+/// For writers and for readers, whose hedges weigh much in so short a transfer.
+const MAX_BYTES_PER_USEFUL_BYTE: [f64; 2] = [1.25, 1.5];
 const MIN_SHARE: f64 = 0.7;
 /// The first requests are sent before anything is measured.
 const MAX_QUEUE: Duration = Duration::from_secs(3);
@@ -115,7 +116,7 @@ fn transfer(
     for client in clients {
         let ratio = schedule.servers.net.links.traffic(client.addr, direction).bytes as f64
             / FILE_BYTES as f64;
-        let is_plausible = (1.0..=MAX_BYTES_PER_USEFUL_BYTE).contains(&ratio);
+        let is_plausible = (1.0..=MAX_BYTES_PER_USEFUL_BYTE[direction]).contains(&ratio);
         schedule.judge(
             ONCE,
             (!is_plausible).then(|| format!("{ratio:.2} times, direction {direction}")),
