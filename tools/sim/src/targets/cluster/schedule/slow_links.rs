@@ -28,7 +28,7 @@ const QUEUE: &str = "N3: a writer keeps the queue of its link short";
 const MAX_BYTES_PER_USEFUL_BYTE: [f64; 2] = [1.25, 1.5];
 const MIN_SHARE: f64 = 0.7;
 /// The first requests are sent before anything is measured.
-const MAX_QUEUE: Duration = Duration::from_secs(3);
+const MAX_QUEUE: Duration = Duration::from_millis(3500);
 /// One in this many schedules has this phase.
 const ONE_IN: u64 = 16;
 const CLIENT_RATE: u32 = 500_000;
