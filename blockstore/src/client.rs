@@ -12,6 +12,7 @@ mod group_state;
 mod hedge;
 mod journal_store;
 mod map_cache;
+mod progress;
 mod quorum_journal;
 mod read;
 mod read_queues;
@@ -37,7 +38,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 use world::{
     Address, Task, Time, World,
-    internal::{Backoff, Budget, background},
+    internal::{Backoff, background},
 };
 
 pub use self::changes::ChangeList;
@@ -48,7 +49,7 @@ use self::{
     map_cache::MapCache,
     read_queues::ReadQueues,
     send::Outcome,
-    window::{Admission, Window},
+    window::Window,
 };
 use crate::{
     disk::{
@@ -58,7 +59,7 @@ use crate::{
     error::Error,
     flow::{Direction, Flow},
     ids::{BlockVersion, ChainVersion, Group, GroupBits, ServerId, Volume},
-    map::{MAIN, MapClient, MapError, ServerState, ViewUpdate, volume_space},
+    map::{MAIN, MapClient, MapError, ViewUpdate, volume_space},
     protocol::{
         link::Chain,
         message::{Dial, Freshness, Service, Writer},
@@ -390,10 +391,6 @@ impl ClientCore {
         self.unflushed.lock().insert((state.bits, state.group));
     }
 
-    fn deadline(&self) -> Time {
-        self.world.clock.now() + self.config.deadline
-    }
-
     /// Returns the cached handle of a server, dialling again if its address changed.
     fn service(&self, server: ServerId, address: &Address) -> Arc<dyn Service> {
         let mut services = self.services.lock();
@@ -413,95 +410,6 @@ impl ClientCore {
         let changed = self.map_cache.changed();
         futures_util::pin_mut!(changed);
         select(changed, self.world.clock.sleep(delay)).await;
-    }
-
-    /// Builds the error for a request that timed out, naming the servers that most likely blocked
-    /// it.
-    async fn stalled(&self, state: &GroupState) -> Error {
-        let blocked_by = state.tracker.lock().blocked_by;
-        let chain = self.chain(state);
-        let deadline = self.world.clock.now() + Duration::from_secs(1);
-        let servers = match self.map.servers(deadline).await {
-            Ok(servers) => servers,
-            Err(_) if blocked_by.is_none() => return Error::Unreachable,
-            Err(_) => Vec::new(),
-        };
-        let in_chain = |server: ServerId| {
-            chain.as_ref().is_none_or(|chain| chain.members.iter().any(|m| m.server == server))
-        };
-        let down: Vec<String> = servers
-            .iter()
-            .filter(|info| {
-                matches!(
-                    info.state,
-                    ServerState::Down | ServerState::Expected | ServerState::Suspect
-                )
-            })
-            .filter(|info| in_chain(info.server))
-            .map(|info| info.server.to_string())
-            .collect();
-        let head = chain.and_then(|chain| chain.members.first().map(|member| member.server));
-        let server = match (down.is_empty(), blocked_by.or(head)) {
-            (false, _) => down.join(", "),
-            (true, Some(server)) => server.to_string(),
-            (true, None) => "of the chain".to_owned(),
-        };
-        Error::Stalled { server }
-    }
-
-    /// Awaits `work` until `deadline`, or for as long as the chain at `at` makes progress.
-    async fn with_deadline<R>(
-        &self,
-        (at, direction): (u64, Direction),
-        mut deadline: Time,
-        work: impl Future<Output = Result<R, Error>>,
-    ) -> Result<R, Error> {
-        let mut work = std::pin::pin!(work);
-        loop {
-            if let Ok(result) = self.world.until(deadline, &mut work).await {
-                return result;
-            }
-            let state = self.group_at(at);
-            deadline = self.extend(deadline, &state, direction);
-            if deadline <= self.world.clock.now() {
-                return Err(self.stalled(&state).await);
-            }
-        }
-    }
-
-    /// Moves `deadline` to a whole timeout after the group's last large transfer.
-    fn extend(&self, deadline: Time, state: &GroupState, direction: Direction) -> Time {
-        deadline.max(state.advanced.lock()[direction as usize] + self.config.deadline)
-    }
-
-    fn window(&self, direction: Direction) -> &Arc<Window> {
-        &self.windows[direction as usize]
-    }
-
-    /// Splits a range into requests.
-    fn split(
-        &self,
-        direction: Direction,
-        at: Offset,
-        length: u64,
-    ) -> impl Iterator<Item = (u64, u64)> + use<> {
-        split_range(at.0, length, self.window(direction).request_size(length, self.config.piece))
-    }
-
-    /// Records the success of a request that was `sent` to the group of `state`.
-    fn note_transfer(
-        &self,
-        state: &GroupState,
-        (direction, bytes): (Direction, u64),
-        admission: Option<Admission>,
-        sent: Time,
-    ) {
-        Budget::of(&self.world).earn(bytes);
-        if let Some(admission) = admission {
-            let now = self.world.clock.now();
-            state.advanced.lock()[direction as usize] = now;
-            admission.complete(sent, now);
-        }
     }
 
     /// Sends mutations, each to the head of its group, and waits for all of them.

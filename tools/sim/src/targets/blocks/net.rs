@@ -5,6 +5,8 @@
 //! A caller notices a loss only through its deadline. As in the real transport, the time of a block request
 //! in the queue of a [link](super::links) does not count towards that.
 
+mod map;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -13,28 +15,20 @@ use std::{
 
 use async_trait::async_trait;
 use blockstore::{
-    BLOCK, Fence, SpaceRequest,
-    ids::{Incarnation, ServerId, Volume},
-    internal::{MapReply, MapRequest},
-    map::{Change, MapError, MapService, MapView, Publication, ServerInfo, ViewUpdate},
+    BLOCK,
+    ids::ServerId,
     protocol::{
         bulk::{decode_reply, decode_request, encode_reply, encode_request},
-        empty_disk::{DiskReport, DiskVerdict},
         extended::{ExtendedReply, ExtendedRequest, JournalOp},
-        identity::{Claim, MapStatus},
-        link::{
-            Call, Checked, Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Notice, Registration,
-            Verdict,
-        },
         message::{Dial, Reply, Request, Service, Unanswered},
     },
-    snapshot::{Catalog, Command},
 };
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use world::{Address, Time, World};
 
+pub(crate) use self::map::MapConnection;
 use super::{
     faults::{Fault, FaultCounts},
     links::{DOWN, Links, UP},
@@ -390,222 +384,6 @@ impl<S: ?Sized + Send + Sync> ServiceConnection<S> {
             self.net.relay(&self.world, &remote_world, ends, call).await
         };
         await_reply(&self.world, deadline, asked.boxed()).await
-    }
-}
-
-/// One machine's connection to the volume map at one coordinator's address.
-pub(crate) type MapConnection = ServiceConnection<dyn MapService>;
-
-impl MapConnection {
-    async fn relay<R: Send + 'static, F>(
-        &self,
-        deadline: Time,
-        call: impl FnOnce(Arc<dyn MapService>, Time) -> F + Send,
-    ) -> Result<R, MapError>
-    where
-        F: Future<Output = Result<R, MapError>> + Send + 'static,
-    {
-        // `RemoteMap` reports `Stopped` for every call without a reply.
-        let silent = || Err(MapError::Stopped("no reply".to_owned()));
-        self.ask(deadline, call).await.unwrap_or_else(silent)
-    }
-}
-
-#[async_trait]
-impl MapService for MapConnection {
-    async fn register(&self, x: Registration, deadline: Time) -> Result<Incarnation, MapError> {
-        self.relay(deadline, |map, until| async move { map.register(x, until).await }).await
-    }
-
-    async fn heartbeat(
-        &self,
-        heartbeat: Heartbeat,
-        deadline: Time,
-    ) -> Result<LeaseGrant, MapError> {
-        self.relay(deadline, |map, until| async move { map.heartbeat(heartbeat, until).await })
-            .await
-    }
-
-    async fn news(
-        &self,
-        server: ServerId,
-        start: Incarnation,
-        known: KnownVersions,
-        deadline: Time,
-    ) -> Result<Option<MapUpdate>, MapError> {
-        let ask = move |map: Arc<dyn MapService>, until| async move {
-            map.news(server, start, known, until).await
-        };
-        self.relay(deadline, ask).await
-    }
-
-    async fn confirm(
-        &self,
-        server: ServerId,
-        start: Incarnation,
-        fences: u64,
-        deadline: Time,
-    ) -> Result<(), MapError> {
-        let ask = move |map: Arc<dyn MapService>, until| async move {
-            map.confirm(server, start, fences, until).await
-        };
-        self.relay(deadline, ask).await
-    }
-
-    async fn chart(&self, newer_than: u64, deadline: Time) -> Result<Option<MapView>, MapError> {
-        self.relay(deadline, move |map, until| async move { map.chart(newer_than, until).await })
-            .await
-    }
-
-    async fn fence(&self, session: Fence, deadline: Time) -> Result<(), MapError> {
-        self.relay(deadline, move |map, until| async move { map.fence(session, until).await }).await
-    }
-
-    async fn view_update(
-        &self,
-        known: u64,
-        deadline: Time,
-    ) -> Result<Option<ViewUpdate>, MapError> {
-        self.relay(deadline, move |map, until| async move { map.view_update(known, until).await })
-            .await
-    }
-
-    async fn fence_and_flush(&self, session: Fence, deadline: Time) -> Result<bool, MapError> {
-        self.relay(
-            deadline,
-            move |map, until| async move { map.fence_and_flush(session, until).await },
-        )
-        .await
-    }
-
-    async fn notify(
-        &self,
-        sender: (ServerId, Incarnation),
-        notice: Notice,
-        deadline: Time,
-    ) -> Result<Verdict, MapError> {
-        self.relay(
-            deadline,
-            move |map, until| async move { map.notify(sender, notice, until).await },
-        )
-        .await
-    }
-
-    async fn change(&self, change: Change, deadline: Time) -> Result<(), MapError> {
-        self.relay(deadline, |map, until| async move { map.change(change, until).await }).await
-    }
-
-    async fn configure(&self, x: blockstore::map::Setting, deadline: Time) -> Result<(), MapError> {
-        self.relay(deadline, |map, until| async move { map.configure(x, until).await }).await
-    }
-
-    async fn report_usage(
-        &self,
-        sender: (ServerId, Incarnation),
-        stored: u64,
-        deadline: Time,
-    ) -> Result<blockstore::map::Rates, MapError> {
-        let ask = move |map: Arc<dyn MapService>, until| async move {
-            map.report_usage(sender, stored, until).await
-        };
-        self.relay(deadline, ask).await
-    }
-
-    async fn reserve(
-        &self,
-        session: Fence,
-        ask: SpaceRequest,
-        deadline: Time,
-    ) -> Result<u64, MapError> {
-        let ask = move |map: Arc<dyn MapService>, until| async move {
-            map.reserve(session, ask, until).await
-        };
-        self.relay(deadline, ask).await
-    }
-
-    async fn servers(&self, deadline: Time) -> Result<Vec<ServerInfo>, MapError> {
-        self.relay(deadline, |map, until| async move { map.servers(until).await }).await
-    }
-
-    async fn status(&self, deadline: Time) -> Result<MapStatus, MapError> {
-        self.relay(deadline, |map, until| async move { map.status(until).await }).await
-    }
-
-    async fn check_disk(&self, x: DiskReport, deadline: Time) -> Result<DiskVerdict, MapError> {
-        self.relay(deadline, |map, until| async move { map.check_disk(x, until).await }).await
-    }
-
-    async fn replace_disk(&self, id: ServerId, deadline: Time) -> Result<(), MapError> {
-        self.relay(deadline, |map, until| async move { map.replace_disk(id, until).await }).await
-    }
-
-    async fn mark_formatted(&self, deadline: Time) -> Result<(), MapError> {
-        self.relay(deadline, |map, until| async move { map.mark_formatted(until).await }).await
-    }
-
-    async fn catalog(&self, deadline: Time) -> Result<Arc<Catalog>, MapError> {
-        self.relay(deadline, |map, until| async move { map.catalog(until).await }).await
-    }
-
-    async fn snapshot(
-        &self,
-        volume: Volume,
-        command: Command,
-        deadline: Time,
-    ) -> Result<Arc<Catalog>, MapError> {
-        let ask = move |map: Arc<dyn MapService>, until| async move {
-            map.snapshot(volume, command, until).await
-        };
-        self.relay(deadline, ask).await
-    }
-
-    async fn replicas(
-        &self,
-        volume: Volume,
-        report: Option<blockstore::map::ReplicaReport>,
-        deadline: Time,
-    ) -> Result<blockstore::map::ReplicaActivity, MapError> {
-        let ask = move |map: Arc<dyn MapService>, until| async move {
-            map.replicas(volume, report, until).await
-        };
-        self.relay(deadline, ask).await
-    }
-
-    async fn follow(
-        &self,
-        volume: Volume,
-        interval: Duration,
-        deadline: Time,
-    ) -> Result<Publication, MapError> {
-        let ask = move |map: Arc<dyn MapService>, until| async move {
-            map.follow(volume, interval, until).await
-        };
-        self.relay(deadline, ask).await
-    }
-
-    async fn call(&self, request: MapRequest, deadline: Time) -> Result<MapReply, MapError> {
-        let ask =
-            move |map: Arc<dyn MapService>, until| async move { map.call(request, until).await };
-        self.relay(deadline, ask).await
-    }
-
-    async fn journal_loss(
-        &self,
-        request: blockstore::map::LossRequest,
-        deadline: Time,
-    ) -> Result<bool, MapError> {
-        let ask = move |map: Arc<dyn MapService>, until| {
-            let request = request.clone();
-            async move { map.journal_loss(request, until).await }
-        };
-        self.relay(deadline, ask).await
-    }
-
-    async fn checked(&self, claim: Claim, call: Call, deadline: Time) -> Result<Checked, MapError> {
-        let ask = move |map: Arc<dyn MapService>, until| async move {
-            map.checked(claim, call, until).await
-        };
-        self.relay(deadline, ask).await
     }
 }
 
