@@ -173,6 +173,11 @@ world::seeded_bugs! {
             "every read that takes 10 ms is also sent to a second replica",
             Test("cluster_keeps_slow_links_busy_with_useful_bytes")
         ),
+        QueueGoesToOldChain(
+            "queue-goes-to-old-chain",
+            "after a change of a chain, all waiting requests are first sent to the old one",
+            Test("new_chain_repeats_only_the_requests_in_flight")
+        ),
         RestartEndsDrain(
             "restart-ends-drain",
             "a draining server that restarts drops the copies that have not moved yet",

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use crate::disk::BLOCK;
 
-/// The delay before any read has completed.
-const INITIAL_DELAY: Duration = Duration::from_millis(40);
+/// The delay of each class before one of its reads has completed. The first large reads may meet a slow
+/// link, where a hedge delays them all.
+const INITIAL_DELAYS: [Duration; 2] = [Duration::from_millis(40), Duration::from_millis(800)];
 /// A shorter delay would hedge reads that only miss the server's page cache.
 const MIN_DELAY: Duration = Duration::from_millis(10);
 
@@ -31,7 +32,8 @@ fn class_of(length: u64) -> usize {
 impl Hedging {
     /// How long a read of `length` bytes waits before it is hedged.
     pub(super) fn delay(&self, length: u64) -> Duration {
-        self.latencies[class_of(length)].map_or(INITIAL_DELAY, |latency| {
+        let class = class_of(length);
+        self.latencies[class].map_or(INITIAL_DELAYS[class], |latency| {
             (2 * latency.mean + 4 * latency.deviation).max(MIN_DELAY)
         })
     }
@@ -53,7 +55,7 @@ mod tests {
     #[test]
     fn delay_follows_the_latency_of_each_size() {
         let mut hedging = Hedging::default();
-        assert_eq!(hedging.delay(PAGE), INITIAL_DELAY);
+        assert_eq!([PAGE, BLOCK].map(|length| hedging.delay(length)), INITIAL_DELAYS);
         for _ in 0..100 {
             hedging.record(PAGE, Duration::from_micros(100));
             hedging.record(1 << 20, Duration::from_millis(60));

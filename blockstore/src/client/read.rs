@@ -99,11 +99,16 @@ impl ClientCore {
                 false => None,
             };
             let admission = self.window(Direction::Read).enter(state.group, length).await;
+            if !self.is_current(&state, &chain) {
+                drop((place, admission));
+                self.backoff(0).await;
+                continue;
+            }
             let sent = self.world.clock.now();
             let members = self.read_order(&chain, offset, place.as_ref().map(|it| it.server));
             let mut next = members.iter().copied();
             let mut requests = Vec::new();
-            let mut slow = None;
+            let (mut slow, mut waiting_since) = (None, sent);
             let read = Read {
                 group: state.group,
                 chain: chain.version,
@@ -116,19 +121,24 @@ impl ClientCore {
                 |member| Box::pin(self.read_tagged(&state, &chain, member, read, round));
             loop {
                 if requests.is_empty() {
+                    waiting_since = self.world.clock.now();
                     match next.next() {
                         Some(member) => requests.push(start_read(member)),
                         None => break,
                     }
                 }
                 // Hedge if another member is available.
-                let hedge = if next.len() == 0 {
-                    Time::NEVER
-                } else {
-                    self.world.clock.now() + self.hedge_delay(length)
+                let hedge = match next.len() {
+                    0 => Time::NEVER,
+                    _ => waiting_since + self.hedge_delay(length),
                 };
                 let answer = poll_fn(|context| poll_first(&mut requests, context));
                 let Ok((server, outcome)) = self.world.until(hedge, answer).await else {
+                    // Other reads may have shown meanwhile that this one is not late.
+                    if waiting_since + self.hedge_delay(length) > hedge {
+                        continue;
+                    }
+                    waiting_since = self.world.clock.now();
                     let tried = members.len() - next.len();
                     if self.may_hedge(members[tried - 1].server, members[tried].server, length) {
                         slow = members.get(tried - 1);

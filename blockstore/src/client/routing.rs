@@ -8,6 +8,7 @@ use super::{
     group_state::{GroupState, GroupTable, Part},
 };
 use crate::{
+    bug::InternalBug,
     disk::CHUNK,
     error::Error,
     ids::ChainVersion,
@@ -49,6 +50,13 @@ impl ClientCore {
     pub(super) fn is_outdated(view: &MapView, state: &GroupState, version: ChainVersion) -> bool {
         let newer = || view.chain(state.group).is_some_and(|chain| chain.version > version);
         view.bits != state.bits || newer()
+    }
+
+    /// Whether a request that has waited for its turn may still go to `chain`. Each request to an old
+    /// chain gives up its turn at once, so the whole queue would be sent in vain.
+    pub(super) fn is_current(&self, state: &GroupState, chain: &Chain) -> bool {
+        !Self::is_outdated(&self.map_cache.newest(), state, chain.version)
+            || InternalBug::QueueGoesToOldChain.is_enabled()
     }
 
     /// Installs a newer view, and splits the group states if the view has more groups.

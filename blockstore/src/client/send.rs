@@ -248,6 +248,9 @@ impl ClientCore {
                 return Outcome::Retry(head.server);
             }
         };
+        if !self.is_current(state, chain) {
+            return Outcome::Retry(head.server);
+        }
         match mutation.data() {
             Some(Change::Write(write)) => {
                 increment(&self.counters.writes, 1);

@@ -10,10 +10,12 @@ use blockstore::{
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use wire::{ClusterId, Identity, NodeId, Role};
-use world::internal::testing::{Link, virtual_time};
+use world::internal::testing::{Link, sleep, virtual_time};
 
 use crate::cluster::{Cluster, Transport};
 
+const UP: usize = 0;
+const DOWN: usize = 1;
 const RATE: u32 = 500_000;
 const BYTES: u64 = 8 << 20;
 /// Far less than the transfers take.
@@ -54,11 +56,43 @@ async fn transfers_outlast_their_timeouts_and_send_each_byte_once() {
             let writes = places().map(|at| disk.write(at, vec![data.clone()], Durability::Later));
             tokio::try_join!(try_join_all(writes), disk.flush()).unwrap();
         };
-        check(&cluster, &link, 0, write).await;
+        check(&cluster, &link, UP, write).await;
         let read = async {
             let found = try_join_all(places().map(|at| disk.read(at, length))).await.unwrap();
             assert!(found.iter().all(|bytes| *bytes == data));
         };
-        check(&cluster, &link, 1, read).await;
+        check(&cluster, &link, DOWN, read).await;
+    }
+}
+
+#[virtual_time]
+#[test]
+async fn new_chain_repeats_only_the_requests_in_flight() {
+    for (direction, victim) in [UP, DOWN].into_iter().flat_map(|it| [(it, 1), (it, 2), (it, 3)]) {
+        let mut cluster = Cluster::start_at(Transport::Tcp).await;
+        let data = Bytes::from_iter((0..BYTES).map(|at| (at / PAGE) as u8));
+        let near = cluster.open(2, TIMEOUT).await;
+        near.write(Offset(0), vec![data.clone()], Durability::Now).await.unwrap();
+        let link = Link::new(&cluster.world, RATE);
+        let disk = open(&cluster, &link).await;
+        let transfer = async || match direction {
+            UP => disk.write(Offset(0), vec![data.clone()], Durability::Later).await.unwrap(),
+            _ => assert!(disk.read(Offset(0), BYTES).await.unwrap() == data),
+        };
+        // The window must first shrink to the link.
+        transfer().await;
+        let _ = link.take_traffic();
+        let failure = async {
+            sleep(Duration::from_secs(2)).await;
+            cluster.kill(victim);
+        };
+        tokio::join!(transfer(), failure);
+        // Abandoned requests may still be on their way.
+        sleep(Duration::from_secs(30)).await;
+        let traffic = link.take_traffic();
+        assert!(
+            traffic.bytes[direction] <= BYTES + BYTES / 4,
+            "{direction}, {victim}: {traffic:?}"
+        );
     }
 }

@@ -23,12 +23,11 @@ use crate::{
 
 const ONCE: &str = "N1: a transfer sends each byte about once";
 const BUSY: &str = "N2: a transfer uses most of its link, and no call fails";
-const QUEUE: &str = "N3: a writer keeps the queue of its link short";
-/// For writers and for readers, whose hedges weigh much in so short a transfer.
-const MAX_BYTES_PER_USEFUL_BYTE: [f64; 2] = [1.25, 1.5];
+const QUEUE: &str = "N3: a client keeps the queue of its link short";
+const MAX_BYTES_PER_USEFUL_BYTE: f64 = 1.25;
 const MIN_SHARE: f64 = 0.7;
 /// The first requests are sent before anything is measured.
-const MAX_QUEUE: Duration = Duration::from_millis(3500);
+const MAX_QUEUE: Duration = Duration::from_secs(3);
 /// One in this many schedules has this phase.
 const ONE_IN: u64 = 16;
 const CLIENT_RATE: u32 = 500_000;
@@ -64,9 +63,10 @@ pub(super) fn run(schedule: &mut Schedule) -> Result<(), Error> {
         let took = transfer(schedule, client, direction)?;
         let share = FILE_BYTES as f64 / f64::from(CLIENT_RATE) / took.as_secs_f64();
         schedule.judge(BUSY, (share < MIN_SHARE).then(|| format!("it used {share:.2}")))?;
+        let queued = links.traffic(client[0].addr, direction).most_queued;
+        let queue = Duration::from_secs(queued) / CLIENT_RATE;
+        schedule.judge(QUEUE, (queue > MAX_QUEUE).then(|| format!("it was {queue:?} long")))?;
     }
-    let queue = Duration::from_secs(links.traffic(writer[0].addr, UP).most_queued) / CLIENT_RATE;
-    schedule.judge(QUEUE, (queue > MAX_QUEUE).then(|| format!("it was {queue:?} long")))?;
     links.remove_limits();
     for server in schedule.servers.servers() {
         links.limit(server, SERVER_RATE, &schedule.clock);
@@ -116,7 +116,7 @@ fn transfer(
     for client in clients {
         let ratio = schedule.servers.net.links.traffic(client.addr, direction).bytes as f64
             / FILE_BYTES as f64;
-        let is_plausible = (1.0..=MAX_BYTES_PER_USEFUL_BYTE[direction]).contains(&ratio);
+        let is_plausible = (1.0..=MAX_BYTES_PER_USEFUL_BYTE).contains(&ratio);
         schedule.judge(
             ONCE,
             (!is_plausible).then(|| format!("{ratio:.2} times, direction {direction}")),
