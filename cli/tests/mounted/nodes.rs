@@ -5,6 +5,7 @@ mod administration;
 mod adoption;
 mod backup_role;
 mod certificates;
+mod departures;
 mod disaster;
 mod disk_commands;
 mod disks;

@@ -111,11 +111,16 @@ impl Facts {
         let (running, down): (Vec<u64>, Vec<u64>) = servers.iter().copied().partition(is_up);
         let targets =
             others(&self.block_servers, servers).filter(|it| it.is_up && !it.is_draining).count();
+        let is_drained = |id: &u64| {
+            self.block_servers.get(id).is_some_and(|it| it.is_draining)
+                && !self.groups.iter().any(|holders| holders.contains(id))
+        };
         // The replicas of a dead machine are missing already.
-        if !running.is_empty() && targets < self.copies {
+        if !running.iter().all(is_drained) && targets < self.copies {
             return Err(format!(
                 "each block has {} replicas, and the other block servers that are up number \
-                 {targets}; join another machine first, or run `plumeria volume replicas`",
+                 {targets}; add a disk or join another machine first, or run `plumeria volume \
+                 replicas`",
                 self.copies
             ));
         }

@@ -107,6 +107,7 @@ fn no_copy_is_given_up_while_it_can_be_moved_or_is_the_last() {
             let keeps_data = match departure {
                 Departure::Maintenance => true,
                 Departure::Removal if machines[0].0 == InMaintenance => false,
+                Departure::Removal if machines[0] == (Draining, false) => true,
                 Departure::Removal if is_running => targets >= copies,
                 Departure::Removal | Departure::Revocation => !is_last,
             };
