@@ -20,6 +20,18 @@ pub use crate::real::{
     user::{group_name, user_name},
 };
 
+/// The pool of large buffers.
+pub mod buffer {
+    use crate::buffer::Buffer;
+    pub use crate::buffer::pool::limit_idle_buffers;
+
+    /// A buffer of at least `length` bytes, and less than twice as many. It is pooled if possible.
+    #[must_use]
+    pub fn at_least(length: usize) -> Buffer {
+        Buffer::pooled(length.next_power_of_two()).unwrap_or_else(|| Buffer::new(length))
+    }
+}
+
 /// Reads `/proc`.
 pub mod procfs {
     pub use crate::procfs::{

@@ -67,7 +67,8 @@ impl Files {
         if !bug::is_enabled(Bug::FoundExtentUnsynced) {
             world.disk.sync_dir(dir)?;
         }
-        let handles = HandleCache::new((world.disk.descriptor_limit() / 16).clamp(8, 1024));
+        // A file may have a second descriptor, for direct I/O.
+        let handles = HandleCache::new((world.disk.descriptor_limit() / 32).clamp(8, 1024));
         let direct_reads = (0..REMEMBERED_READS).map(|_| AtomicU64::new(0)).collect();
         Ok(Self {
             world: world.clone(),

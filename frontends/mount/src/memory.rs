@@ -14,7 +14,7 @@ use std::{
 
 use fs::Stats;
 use fuse::Notifier;
-use world::{World, heap};
+use world::{World, heap, internal::buffer::limit_idle_buffers};
 
 use crate::filesystem::MountedFs;
 
@@ -31,6 +31,9 @@ const MIN_TRIM_BYTES: u64 = 4 << 20;
 const MAX_QUIET_OPERATIONS: u64 = 8;
 /// The process may exceed the cache size by a quarter, and at least by this much.
 const MIN_MARGIN_BYTES: u64 = 128 << 20;
+
+/// The memory for unused buffers beside a full cache, but at most an eighth of its size.
+const MIN_IDLE_BUFFER_BYTES: u64 = 32 << 20;
 
 /// Whether the memory of this process is that of one mount.
 static OWNS_PROCESS: AtomicBool = AtomicBool::new(false);
@@ -67,6 +70,13 @@ pub(crate) async fn supervise(world: World, mounted: Weak<MountedFs>, notifier: 
         }
         fs.set_frontend_memory(names + paths + references + surcharge);
         let mut stats = fs.stats();
+        if OWNS_PROCESS.load(Ordering::Relaxed) {
+            let at_least = MIN_IDLE_BUFFER_BYTES.min(capacity / 8);
+            limit_idle_buffers(
+                at_least as usize,
+                capacity.saturating_sub(stats.cached_bytes) as usize,
+            );
+        }
         stats.cached_bytes = stats.cached_bytes.saturating_sub(surcharge);
         let limit = capacity / 8 * 3;
         let victims =

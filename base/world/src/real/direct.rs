@@ -7,9 +7,13 @@ use std::{
         fd::AsRawFd as _,
         unix::fs::{FileExt as _, OpenOptionsExt as _},
     },
+    sync::OnceLock,
 };
 
-use rustix::io::{Errno, pwritev, retry_on_intr};
+use rustix::{
+    fs::{OFlags, fcntl_getfl},
+    io::{Errno, pwritev, retry_on_intr},
+};
 
 use crate::{buffer::ALIGNMENT, procfs};
 
@@ -23,10 +27,22 @@ fn is_aligned(buffer: &[u8]) -> bool {
     (buffer.as_ptr().addr() | buffer.len()).is_multiple_of(ALIGNMENT)
 }
 
-/// The flag belongs to the open file, which cached reads share, so the file is opened again.
-fn reopen(file: &File, options: &mut OpenOptions) -> Option<File> {
-    let path = procfs::descriptor_path(file);
-    options.custom_flags(libc::O_DIRECT).open(path).ok()
+/// A second descriptor of a file, opened at its first use. The flag belongs to the open file, which
+/// cached reads share.
+#[derive(Default)]
+pub(super) struct Direct(OnceLock<File>);
+
+impl Direct {
+    fn of(&self, file: &File) -> Option<&File> {
+        if let Some(direct) = self.0.get() {
+            return Some(direct);
+        }
+        let is_writable = fcntl_getfl(file).ok()?.contains(OFlags::RDWR);
+        let mut options = OpenOptions::new();
+        options.read(true).write(is_writable).custom_flags(libc::O_DIRECT);
+        let direct = options.open(procfs::descriptor_path(file)).ok()?;
+        Some(self.0.get_or_init(|| direct))
+    }
 }
 
 /// The number of pages of a range that are in the page cache; `None` before Linux 6.5.
@@ -43,24 +59,28 @@ pub(super) fn cached_pages(file: &File, offset: u64, length: u64) -> Option<u64>
 
 /// Fills `buffer` from `offset`. Returns `false` if direct I/O is not possible or has failed; a
 /// cached read then reports any error.
-pub(super) fn read(file: &File, buffer: &mut [u8], offset: u64) -> bool {
+pub(super) fn read(file: &File, direct: &Direct, buffer: &mut [u8], offset: u64) -> bool {
     offset.is_multiple_of(ALIGNMENT as u64)
         && is_aligned(buffer)
-        && reopen(file, OpenOptions::new().read(true))
-            .is_some_and(|direct| direct.read_exact_at(buffer, offset).is_ok())
+        && direct.of(file).is_some_and(|direct| direct.read_exact_at(buffer, offset).is_ok())
 }
 
 /// Writes `parts` at `offset`. Returns `false` if the buffers or the file system do not allow direct
 /// I/O; the caller must then write all parts in another way.
-pub(super) fn write(file: &File, parts: &[&[u8]], mut offset: u64) -> io::Result<bool> {
+pub(super) fn write(
+    file: &File,
+    direct: &Direct,
+    parts: &[&[u8]],
+    mut offset: u64,
+) -> io::Result<bool> {
     if !offset.is_multiple_of(ALIGNMENT as u64) || !parts.iter().copied().all(is_aligned) {
         return Ok(false);
     }
-    let Some(direct) = reopen(file, OpenOptions::new().write(true)) else { return Ok(false) };
+    let Some(direct) = direct.of(file) else { return Ok(false) };
     let mut slices: Vec<IoSlice<'_>> = parts.iter().map(|part| IoSlice::new(part)).collect();
     let mut rest = &mut slices[..];
     while !rest.is_empty() {
-        match retry_on_intr(|| pwritev(&direct, &rest[..rest.len().min(MAX_BUFFERS)], offset)) {
+        match retry_on_intr(|| pwritev(direct, &rest[..rest.len().min(MAX_BUFFERS)], offset)) {
             // The device may need a larger alignment.
             Ok(0) | Err(Errno::INVAL) => return Ok(false),
             Ok(written) => {

@@ -34,7 +34,13 @@ impl RealDisk {
     }
 }
 
-struct RealFile(fs::File);
+struct RealFile(fs::File, direct::Direct);
+
+impl RealFile {
+    fn new(file: fs::File) -> Self {
+        Self(file, direct::Direct::default())
+    }
+}
 
 #[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Disk for RealDisk {
@@ -55,7 +61,7 @@ impl Disk for RealDisk {
         }
         let file = options.open(path)?;
         used_files::add(path);
-        Ok(Arc::new(RealFile(file)))
+        Ok(Arc::new(RealFile::new(file)))
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
@@ -119,7 +125,7 @@ impl Disk for RealDisk {
     }
 
     fn open_owned(&self, path: &Path, uid: u32) -> io::Result<Arc<dyn File>> {
-        Ok(Arc::new(RealFile(user::open_owned(path, uid)?)))
+        Ok(Arc::new(RealFile::new(user::open_owned(path, uid)?)))
     }
 
     fn is_link(&self, path: &Path) -> bool {
@@ -166,7 +172,7 @@ impl Disk for RealDisk {
 
     fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         let (file, temp_path) = temporary::open(path, self.mode(0o666))?;
-        replace_by_rename(self, (&RealFile(file), &temp_path), path, bytes)
+        replace_by_rename(self, (&RealFile::new(file), &temp_path), path, bytes)
     }
 }
 
@@ -191,7 +197,7 @@ impl File for RealFile {
     }
 
     fn read_direct_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        if direct::read(&self.0, buffer, offset) {
+        if direct::read(&self.0, &self.1, buffer, offset) {
             return Ok(());
         }
         self.read_exact_at(buffer, offset)
@@ -207,7 +213,7 @@ impl File for RealFile {
     }
 
     fn write_direct_at(&self, parts: &[&[u8]], offset: u64) -> io::Result<()> {
-        if direct::write(&self.0, parts, offset)? {
+        if direct::write(&self.0, &self.1, parts, offset)? {
             return Ok(());
         }
         write_cached(self, parts, offset)
