@@ -257,16 +257,10 @@ impl Client {
             return Ok(if bytes.is_empty() { zeros(length) } else { bytes });
         }
         let results = join_all(pieces.iter().copied().map(read)).await;
-        let mut bytes = BytesMut::with_capacity(length as usize);
-        for ((_, length), result) in pieces.into_iter().zip(results) {
-            let piece = result?;
-            if piece.is_empty() {
-                bytes.resize(bytes.len() + length as usize, 0);
-            } else {
-                bytes.extend_from_slice(&piece);
-            }
-        }
-        Ok(bytes.freeze())
+        let parts = pieces.into_iter().zip(results).map(|((_, length), result)| {
+            result.map(|bytes| if bytes.is_empty() { zeros(length) } else { bytes })
+        });
+        Ok(concatenate(parts.collect::<Result<_, _>>()?))
     }
 
     /// Bytes that were written and not flushed yet.

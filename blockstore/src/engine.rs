@@ -24,16 +24,18 @@ use world::{Time, World, disk::Sharers, watch};
 use crate::{
     bug::{self, Bug},
     disk::Space,
-    ids::{BlockId, BlockVersion, ServerId, Volume},
+    ids::{BlockId, BlockVersion, Volume},
     protocol::message::{BlockContent, Change},
     store::{
-        CommitFuture, DigestLevel, HashRange, ReadResult, Store, StoreError, Usage, Verify,
+        CommitFuture, DigestLevel, HashRange, PendingRead, ReadResult, Store, StoreError, Usage,
+        Verify,
         overlay::{Key, Layer},
     },
 };
 
 mod checkpoint;
 mod commit;
+mod config;
 mod digests;
 mod dir;
 mod discards;
@@ -57,6 +59,7 @@ mod space;
 mod tests;
 
 use checkpoint::Checkpointer;
+pub use config::EngineConfig;
 pub(crate) use dir::Contents;
 pub use dir::DiskLabel;
 use files::{Files, ReadMode};
@@ -64,6 +67,7 @@ pub use index::{Batch, Index, Rows};
 use journal::Journal;
 use marks::{Log, Mark, Marks};
 use queue::{CommitRequest, Queue, Waiter};
+use read::Read;
 use slots::Slots;
 
 #[doc(hidden)]
@@ -71,44 +75,6 @@ pub use crate::compat::engine::*;
 
 /// How long checkpoints yield after one has met a sync of a journal replica.
 const CONTENTION_PERIOD: Duration = Duration::from_secs(1);
-
-/// The configuration of an [`Engine`].
-#[derive(Clone, Debug)]
-pub struct EngineConfig {
-    /// The data directory.
-    pub dir: PathBuf,
-    /// The cluster that the directory belongs to.
-    pub cluster: u128,
-    /// The block server that the directory belongs to.
-    pub server: ServerId,
-    /// The format versions that the engine reads. The newest one is written.
-    pub versions: wire::Versions,
-    /// Uncommitted bytes above which background commits start; an eighth of it for large writes.
-    /// Writers wait at three times this value.
-    pub dirty_limit: u64,
-    /// Journaled pages above which an idle engine runs a checkpoint.
-    pub noted: u64,
-    /// Commits of up to this many bytes go to the journal, however they are spread over blocks.
-    /// Writing the data twice costs less than the second sync of a checkpoint.
-    pub light: u64,
-}
-
-impl EngineConfig {
-    /// The default limits.
-    #[must_use]
-    pub fn new(dir: PathBuf, cluster: u128, server: ServerId) -> Self {
-        let versions = wire::VERSIONS;
-        Self {
-            dir,
-            cluster,
-            server,
-            versions,
-            dirty_limit: 32 << 20,
-            noted: 1024,
-            light: 256 << 10,
-        }
-    }
-}
 
 /// How long dropping an engine waits for other threads to release it, in milliseconds.
 const DROP_WAIT_MS: u32 = 2000;
@@ -155,6 +121,10 @@ struct State {
 }
 
 impl State {
+    fn check_running(&self) -> Result<(), StoreError> {
+        self.stopped.clone().map_or(Ok(()), |reason| Err(StoreError::Stopped(reason)))
+    }
+
     /// The layers over the index, oldest first.
     fn layers(&self) -> [&Layer; 4] {
         [&self.checkpointing, &self.journaled, &self.committing, &self.current]
@@ -382,9 +352,7 @@ impl EngineCore {
     /// Changes the current layer. Returns whether a background commit is due.
     fn change(&self, change: impl FnOnce(&mut Layer)) -> Result<bool, StoreError> {
         let mut state = self.state.lock();
-        if let Some(reason) = &state.stopped {
-            return Err(StoreError::Stopped(reason.clone()));
-        }
+        state.check_running()?;
         change(&mut state.current);
         self.publish_dirty(&state);
         // The end of a checkpoint wakes the committer anyway.
@@ -432,11 +400,11 @@ impl Store for Engine {
     }
 
     fn try_read(&self, volume: Volume, offset: u64, length: u32) -> Option<ReadResult> {
-        self.core.try_read(volume, offset, length, ReadMode::Memory, Verify::AllPages)
+        self.try_read_with(volume, offset, length, Verify::AllPages)
     }
 
     fn read(&self, volume: Volume, offset: u64, length: u32) -> Result<ReadResult, StoreError> {
-        self.core.read(volume, offset, length, Verify::AllPages)
+        self.read_with(volume, offset, length, Verify::AllPages)
     }
 
     fn try_read_with(
@@ -446,7 +414,7 @@ impl Store for Engine {
         length: u32,
         verify: Verify,
     ) -> Option<ReadResult> {
-        self.core.try_read(volume, offset, length, ReadMode::Memory, verify)
+        Read::new(volume, offset, length, verify).attempt(&self.core, ReadMode::Memory)
     }
 
     fn poll_read(
@@ -456,7 +424,7 @@ impl Store for Engine {
         length: u32,
         verify: Verify,
     ) -> Option<ReadResult> {
-        self.core.try_read(volume, offset, length, ReadMode::Polling, verify)
+        Read::new(volume, offset, length, verify).attempt(&self.core, ReadMode::Polling)
     }
 
     fn read_with(
@@ -466,7 +434,17 @@ impl Store for Engine {
         length: u32,
         verify: Verify,
     ) -> Result<ReadResult, StoreError> {
-        self.core.read(volume, offset, length, verify)
+        Read::new(volume, offset, length, verify).wait(&self.core)
+    }
+
+    fn begin_read(
+        self: Arc<Self>,
+        volume: Volume,
+        offset: u64,
+        length: u32,
+        verify: Verify,
+    ) -> Box<dyn PendingRead> {
+        Box::new((self, Read::new(volume, offset, length, verify)))
     }
 
     fn commit(&self, scope: Vec<HashRange>) -> CommitFuture {
@@ -478,7 +456,7 @@ impl Store for Engine {
     }
 
     fn room(&self) -> BoxFuture<'static, ()> {
-        let limit = self.core.config.dirty_limit * 3;
+        let limit = self.core.config.max_dirty();
         if *self.core.dirty.borrow() <= limit {
             return futures_util::future::ready(()).boxed();
         }

@@ -20,6 +20,7 @@ pub(crate) mod chain_record;
 mod chains;
 pub(crate) mod codec;
 pub mod empty_disk;
+mod four_sums;
 pub mod identity;
 pub mod inventory;
 pub(crate) mod journal_loss;

@@ -1,6 +1,8 @@
 //! The storage interface of a block server. Changes are applied in memory in chain order, and a
 //! commit makes them durable. [`crate::engine::Engine`] implements the interface on disk.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
@@ -16,6 +18,7 @@ pub(crate) mod digest;
 pub(crate) mod epochs;
 pub(crate) mod gather;
 pub(crate) mod overlay;
+mod pages;
 
 pub use crate::ids::hashes::{DigestLevel, HashRange};
 
@@ -77,6 +80,40 @@ pub enum StoreError {
 /// A commit in progress.
 pub type CommitFuture = BoxFuture<'static, Result<(), StoreError>>;
 
+/// A read whose attempts may share their work. No part of the API.
+#[doc(hidden)]
+pub trait PendingRead: Send {
+    /// As [`Store::try_read_with`].
+    fn attempt(&mut self) -> Option<ReadResult>;
+    /// As [`Store::poll_read`].
+    fn poll(&mut self) -> Option<ReadResult>;
+    /// As [`Store::read_with`].
+    fn wait(&mut self) -> Result<ReadResult, StoreError>;
+}
+
+/// A read whose attempts share nothing.
+struct RepeatedRead<S: ?Sized> {
+    store: Arc<S>,
+    volume: Volume,
+    offset: u64,
+    length: u32,
+    verify: Verify,
+}
+
+impl<S: Store + ?Sized> PendingRead for RepeatedRead<S> {
+    fn attempt(&mut self) -> Option<ReadResult> {
+        self.store.try_read_with(self.volume, self.offset, self.length, self.verify)
+    }
+
+    fn poll(&mut self) -> Option<ReadResult> {
+        self.store.poll_read(self.volume, self.offset, self.length, self.verify)
+    }
+
+    fn wait(&mut self) -> Result<ReadResult, StoreError> {
+        self.store.read_with(self.volume, self.offset, self.length, self.verify)
+    }
+}
+
 /// A store of blocks.
 pub trait Store: Send + Sync {
     /// Applies a change in memory, without waiting for the disk. Calls must be in chain order. A
@@ -135,6 +172,21 @@ pub trait Store: Send + Sync {
         _verify: Verify,
     ) -> Result<ReadResult, StoreError> {
         self.read(volume, offset, length)
+    }
+
+    /// Begins a read that may take several attempts. No part of the API.
+    #[doc(hidden)]
+    fn begin_read(
+        self: Arc<Self>,
+        volume: Volume,
+        offset: u64,
+        length: u32,
+        verify: Verify,
+    ) -> Box<dyn PendingRead>
+    where
+        Self: 'static,
+    {
+        Box::new(RepeatedRead { store: self, volume, offset, length, verify })
     }
 
     /// Makes all changes applied to `scope` before the call durable.

@@ -24,7 +24,7 @@ use crate::{
     protocol::message::checksum,
     store::{
         HashRange, StoreError,
-        overlay::{DirtyBlock, Key, Layer, PAGE_BYTES, PAGES, Page, RangeDiscard},
+        overlay::{DirtyBlock, Key, Layer, PAGE_BYTES, PAGES, Page, Pages, RangeDiscard},
     },
 };
 
@@ -55,8 +55,9 @@ struct CheckpointWrites<'a> {
     buffer: Vec<Bytes>,
     /// The slot and page where `buffer` starts.
     buffer_start: Option<(Slot, usize)>,
-    /// The pages since the last sync.
-    unsynced: usize,
+    buffered_pages: usize,
+    /// The pages since the last sync, or the last step that needed none.
+    step_pages: usize,
 }
 
 impl Checkpointer {
@@ -181,9 +182,31 @@ impl Checkpointer {
         };
         writes.installed.extend(dirty.replaced.then_some(slot));
         let mut entry = Entry { slot, version, valid: kept | changed, sums };
-        for (page, change) in dirty.pages.iter().enumerate() {
-            let (bytes, sum) = match (change, &old) {
-                (Some(Page::Whole { bytes, sum }), _) => (bytes.clone(), *sum),
+        let source = old.as_ref().filter(|_| relocate);
+        self.write_pages(writes, &mut entry, &dirty.pages, source)?;
+        if let Some(old) = old.filter(|_| relocate) {
+            self.release(old.slot);
+        }
+        writes.batch.put(&rows::block_key(key), entry.encode());
+        Ok(())
+    }
+
+    /// Writes `changed` to the slot of `entry`, and records their checksums there. Copies the entry's
+    /// other pages from `source`.
+    fn write_pages(
+        &self,
+        writes: &mut CheckpointWrites<'_>,
+        entry: &mut Entry,
+        changed: &Pages,
+        source: Option<&Entry>,
+    ) -> Result<(), StoreError> {
+        if let Pages::Block { bytes, sums } = changed {
+            entry.sums = *sums;
+            return writes.put((entry.slot, 0), bytes.clone());
+        }
+        for page in 0..PAGES {
+            let (bytes, sum) = match (changed.get(page), source) {
+                (Some(Page::Whole { bytes, sum }), _) => (bytes, sum),
                 (Some(_), _) => {
                     // Store zeros with a wrong checksum, so that the page stays damaged until it is
                     // repaired.
@@ -191,18 +214,14 @@ impl Checkpointer {
                     let wrong_sum = !checksum(&zeros);
                     (zeros, wrong_sum)
                 }
-                (None, Some(old)) if relocate && kept & (1 << page) != 0 => {
-                    (self.core.read_committed_page(old, page)?.unwrap_or_default(), sums[page])
+                (None, Some(old)) if entry.valid & (1 << page) != 0 => {
+                    (self.core.read_committed_page(old, page)?.unwrap_or_default(), old.sums[page])
                 }
                 _ => continue,
             };
             entry.sums[page] = sum;
-            writes.put((slot, page), bytes)?;
+            writes.put((entry.slot, page), bytes)?;
         }
-        if let Some(old) = old.filter(|_| relocate) {
-            self.release(old.slot);
-        }
-        writes.batch.put(&rows::block_key(key), entry.encode());
         Ok(())
     }
 
@@ -320,27 +339,31 @@ impl<'a> CheckpointWrites<'a> {
             installed: Vec::new(),
             buffer: Vec::new(),
             buffer_start: None,
-            unsynced: 0,
+            buffered_pages: 0,
+            step_pages: 0,
         }
     }
 
-    /// Buffers a page, so that adjacent pages are written with one call.
+    /// Buffers pages of one slot, so that adjacent pages are written with one call.
     fn put(&mut self, (slot, page): (Slot, usize), bytes: Bytes) -> Result<(), StoreError> {
-        let is_step_done = self.unsynced > 0 && self.unsynced.is_multiple_of(STEP_PAGES);
-        if is_step_done && self.core.world.clock.now() < *self.core.contended_until.lock() {
-            self.sync()?;
+        if self.step_pages >= STEP_PAGES {
+            self.step_pages = 0;
+            if self.core.world.clock.now() < *self.core.contended_until.lock() {
+                self.sync()?;
+            }
         }
-        self.unsynced += 1;
         let page_number = |(slot, page): (Slot, usize)| slot.0 * PAGES as u64 + page as u64;
-        let buffered = self.buffer.len() as u64;
+        let buffered = self.buffered_pages as u64;
         let next = self.buffer_start.is_some_and(|first| {
             page_number(first) + buffered == page_number((slot, page))
                 && Files::number(first.0) == Files::number(slot)
         });
-        if !next || self.buffer.len() >= MAX_WRITE_PAGES {
+        if !next || self.buffered_pages >= MAX_WRITE_PAGES {
             self.flush()?;
             self.buffer_start = Some((slot, page));
         }
+        self.step_pages += bytes.len() / PAGE_BYTES;
+        self.buffered_pages += bytes.len() / PAGE_BYTES;
         self.buffer.push(bytes);
         Ok(())
     }
@@ -350,7 +373,6 @@ impl<'a> CheckpointWrites<'a> {
         let started = self.core.world.clock.now();
         self.writer.sync().map_err(|error| disk_error(&error))?;
         self.core.extent_syncs.record(self.core.world.clock.now().since(started));
-        self.unsynced = 0;
         Ok(())
     }
 
@@ -359,6 +381,7 @@ impl<'a> CheckpointWrites<'a> {
             let written = self.writer.write(slot, page as u64 * PAGE, &self.buffer);
             written.map_err(|error| disk_error(&error))?;
             self.buffer.clear();
+            self.buffered_pages = 0;
         }
         Ok(())
     }

@@ -23,7 +23,9 @@ use crate::{
     protocol::message::checksum,
     store::{
         HashRange, StoreError,
-        overlay::{DirtyBlock, Key, Layer, Lookup, PAGE_BYTES, Page, apply_sectors, lookup_layers},
+        overlay::{
+            DirtyBlock, Key, Layer, Lookup, PAGE_BYTES, Page, Pages, apply_sectors, lookup_layers,
+        },
     },
 };
 
@@ -66,6 +68,8 @@ impl Committer {
 
     /// Runs until the engine stops.
     pub(super) fn run(mut self) {
+        // A checkpoint frees the buffers of its changes at once, and the next writes need as many.
+        world::internal::buffer::limit_idle_buffers(self.core.config.max_dirty() as usize, 0);
         while self.perform(self.core.queue.wait()) {
             if let Some(checkpoint) = self.take_checkpoint() {
                 self.core.world.tasks.blocking(Box::new(checkpoint));
@@ -291,7 +295,8 @@ impl Committer {
     /// Merges each partially written page with its committed content.
     fn complete_pages(&self, key: Key, dirty: &DirtyBlock) -> Result<DirtyBlock, StoreError> {
         let mut whole = dirty.clone();
-        for (page, change) in whole.pages.iter_mut().enumerate() {
+        let Pages::Separate(pages) = &mut whole.pages else { return Ok(whole) };
+        for (page, change) in pages.iter_mut().enumerate() {
             let Some(Page::Partial { mask, bytes }) = change else { continue };
             let parts = [(*mask, Bytes::copy_from_slice(bytes))];
             // A partial write does not repair a lost page.

@@ -220,13 +220,13 @@ impl Journal {
         buffer.resize(buffer.len().next_multiple_of(PAGE_BYTES), 0);
         let mut next =
             Position { number: self.next.number + 1, previous_sum: header.fixed.sum, ..self.next };
-        for page in blocks.flat_map(|(_, dirty)| dirty.pages.iter().flatten()) {
+        for page in blocks.flat_map(|(_, dirty)| dirty.pages.changed()) {
             let Page::Whole { bytes, .. } = page else { continue };
             if buffer.len() >= MAX_WRITE_BYTES {
                 self.write(&buffer, &mut next)?;
                 buffer.clear();
             }
-            buffer.extend_from_slice(bytes);
+            buffer.extend_from_slice(&bytes);
         }
         self.write(&buffer, &mut next)?;
         if !bug::is_enabled(Bug::JournalUnsynced) {

@@ -4,193 +4,138 @@
 //! Commits run concurrently. A read sees a consistent snapshot of memory and index, and slots are
 //! not reused while it holds the gate.
 
-use std::collections::BTreeMap;
+mod plan;
 
-use bytes::Bytes;
+use std::{collections::BTreeMap, sync::Arc};
 
-use super::{
-    EngineCore,
-    files::{Files, ReadMode},
-    index::{self, Rows},
-    rows::Slot,
-};
+use self::plan::{ReadPlan, SlotRun};
+use super::{Engine, EngineCore, files::ReadMode, index, rows::Slot};
 use crate::{
     disk::{BLOCK, PAGE},
     ids::{BlockId, BlockVersion, Volume},
     protocol::message::BlockContent,
     store::{
-        HashRange, ReadResult, StoreError, Verify,
-        gather::{Gather, PageAddress},
-        overlay::{Key, Layer, Lookup, PAGES, RangeDiscard, lookup_layers},
+        HashRange, PendingRead, ReadResult, StoreError, Verify,
+        epochs::Piece,
+        gather::Gather,
+        overlay::{Key, Layer, PAGES, RangeDiscard},
     },
 };
-
-/// A page that must be read from its slot, and the partial writes to apply to it.
-type DiskPage = (PageAddress, Vec<(u8, Bytes)>);
-
-/// A page that a slot holds.
-struct StoredPage {
-    address: PageAddress,
-    slot: Slot,
-    sum: u32,
-    /// Partial writes in memory apply to the page.
-    has_newer_sectors: bool,
-}
-
-impl StoredPage {
-    /// Whether `next` follows this page both in the read and in an extent file.
-    fn is_followed_by(&self, next: &Self) -> bool {
-        let position = |page: &Self| page.slot.0 * PAGES as u64 + page.address.page as u64;
-        self.address.index + 1 == next.address.index
-            && position(self) + 1 == position(next)
-            && Files::number(self.slot) == Files::number(next.slot)
-    }
-}
-
-/// Looks up the slots of `pages`. Pages that no slot holds are left out.
-fn locate(pages: &[DiskPage], rows: &dyn Rows) -> Result<Vec<StoredPage>, StoreError> {
-    let mut stored = Vec::with_capacity(pages.len());
-    for block in pages.chunk_by(|(a, _), (b, _)| a.key == b.key) {
-        let Some(entry) = index::entry(rows, block[0].0.key)? else { continue };
-        let valid = block.iter().filter(|(address, _)| entry.valid & (1 << address.page) != 0);
-        stored.extend(valid.map(|(address, parts)| StoredPage {
-            address: *address,
-            slot: entry.slot,
-            sum: entry.sums[address.page],
-            has_newer_sectors: !parts.is_empty(),
-        }));
-    }
-    Ok(stored)
-}
-
-/// A consistent snapshot for one read.
-struct ReadSnapshot<'a> {
-    /// Pages found in memory, with their checksums.
-    whole: Vec<(PageAddress, Bytes, u32)>,
-    on_disk: Vec<DiskPage>,
-    /// The index, if any page must come from disk.
-    rows: Option<Box<dyn Rows + 'a>>,
-    /// The slot epoch at the time of the snapshot.
-    slot_epoch: u64,
-}
 
 /// Limit on a non-blocking read, which copies and checksums on the caller's thread. Equal to the
 /// default size of a write request.
 const MAX_NONBLOCKING_READ: u32 = 1 << 20;
 
-impl EngineCore {
+/// A read that may take several attempts.
+pub(super) struct Read {
+    range: Piece,
+    verify: Verify,
+    /// The plan of the last attempt.
+    plan: Option<ReadPlan>,
+}
+
+impl Read {
+    pub(super) const fn new(volume: Volume, offset: u64, length: u32, verify: Verify) -> Self {
+        Self { range: Piece { volume, offset, length }, verify, plan: None }
+    }
+
     /// Reads from memory and the page cache. Returns `None` on a miss or any error.
-    pub(super) fn try_read(
-        &self,
-        volume: Volume,
-        offset: u64,
-        length: u32,
-        mode: ReadMode,
-        verify: Verify,
-    ) -> Option<ReadResult> {
-        if length > MAX_NONBLOCKING_READ {
+    pub(super) fn attempt(&mut self, core: &EngineCore, mode: ReadMode) -> Option<ReadResult> {
+        if self.range.length > MAX_NONBLOCKING_READ {
             return None;
         }
-        let mut gather = Gather::new(volume, offset, length);
-        self.fill(&mut gather, mode, verify).ok()?;
-        Some(gather.finish())
+        self.gather(core, mode).ok().map(Gather::finish)
     }
 
-    pub(super) fn read(
-        &self,
-        volume: Volume,
-        offset: u64,
-        length: u32,
-        verify: Verify,
-    ) -> Result<ReadResult, StoreError> {
-        let mut gather = Gather::new(volume, offset, length);
-        self.fill(&mut gather, ReadMode::Disk, verify)?;
-        Ok(gather.finish())
+    pub(super) fn wait(&mut self, core: &EngineCore) -> Result<ReadResult, StoreError> {
+        self.gather(core, ReadMode::Disk).map(Gather::finish)
     }
 
-    /// Looks the pages up in memory, and takes a snapshot of the index if any are missing.
-    fn snapshot(&self, addresses: Vec<PageAddress>) -> Result<ReadSnapshot<'_>, StoreError> {
-        let state = self.state.lock();
-        if let Some(reason) = &state.stopped {
-            return Err(StoreError::Stopped(reason.clone()));
-        }
-        let mut layers = state.layers();
-        layers.reverse();
-        let (mut whole, mut on_disk) = (Vec::new(), Vec::new());
-        for address in addresses {
-            match lookup_layers(&layers, address.key, address.page) {
-                Lookup::Whole(bytes, sum) => whole.push((address, bytes, sum)),
-                Lookup::Zero => {}
-                Lookup::Lost => return Err(StoreError::Damaged { offset: address.offset() }),
-                Lookup::Below(parts) => on_disk.push((address, parts)),
-            }
-        }
-        // Taken under the state lock, so that the snapshot cannot include later commits.
-        let rows = (!on_disk.is_empty()).then(|| self.index.frozen());
-        Ok(ReadSnapshot { whole, on_disk, rows, slot_epoch: state.slot_epoch })
-    }
-
-    fn fill(&self, gather: &mut Gather, mode: ReadMode, verify: Verify) -> Result<(), StoreError> {
+    fn gather(&mut self, core: &EngineCore, mode: ReadMode) -> Result<Gather, StoreError> {
+        let mut gather = Gather::new(self.range.volume, self.range.offset, self.range.length);
         loop {
-            let ReadSnapshot { whole, on_disk, rows, slot_epoch } =
-                self.snapshot(gather.addresses())?;
-            if let Some(rows) = rows {
-                let gate = match mode {
-                    ReadMode::Disk => Some(self.gate.read()),
-                    ReadMode::Memory | ReadMode::Polling => self.gate.try_read(),
-                };
-                if gate.is_none() {
-                    return Err(StoreError::Damaged { offset: on_disk[0].0.offset() });
-                }
-                // The slots may have been overwritten since the snapshot.
-                if self.state.lock().slot_epoch != slot_epoch {
-                    continue;
-                }
-                self.fill_from_slots(gather, &locate(&on_disk, &*rows)?, mode, verify)?;
+            let plan = match &mut self.plan {
+                Some(plan) => plan,
+                none => none.insert(core.plan_read(&gather)?),
+            };
+            if core.fill(&mut gather, plan, mode, self.verify)? {
+                return Ok(gather);
             }
-            on_disk.iter().for_each(|(address, parts)| gather.apply_sectors(address.index, parts));
-            whole.iter().for_each(|(address, bytes, sum)| gather.put(address.index, bytes, *sum));
-            return Ok(());
+            self.plan = None;
         }
     }
+}
 
-    /// Fills pages from their slots.
-    fn fill_from_slots(
+impl PendingRead for (Arc<Engine>, Read) {
+    fn attempt(&mut self) -> Option<ReadResult> {
+        self.1.attempt(&self.0.core, ReadMode::Memory)
+    }
+
+    fn poll(&mut self) -> Option<ReadResult> {
+        self.1.attempt(&self.0.core, ReadMode::Polling)
+    }
+
+    fn wait(&mut self) -> Result<ReadResult, StoreError> {
+        self.1.wait(&self.0.core)
+    }
+}
+
+impl EngineCore {
+    /// Fills `gather` by `plan`. Returns `false`, and fills nothing, if the plan is out of date.
+    fn fill(
         &self,
         gather: &mut Gather,
-        stored: &[StoredPage],
+        plan: &ReadPlan,
         mode: ReadMode,
         verify: Verify,
-    ) -> Result<(), StoreError> {
-        for run in stored.chunk_by(StoredPage::is_followed_by) {
-            if !self.read_run(gather, run, mode) {
-                // The error must name the unreadable block, which is the one to repair.
-                let mut blocks = run.chunk_by(|a, b| a.slot == b.slot);
-                let unreadable = match mode {
-                    ReadMode::Memory | ReadMode::Polling => blocks.next(),
-                    ReadMode::Disk => blocks.find(|block| !self.read_run(gather, block, mode)),
-                };
-                if let Some(block) = unreadable {
-                    return Err(StoreError::Damaged { offset: block[0].address.offset() });
-                }
+    ) -> Result<bool, StoreError> {
+        if let Some(SlotRun { first, .. }) = plan.stored.first() {
+            let gate = match mode {
+                ReadMode::Disk => Some(self.gate.read()),
+                ReadMode::Memory | ReadMode::Polling => self.gate.try_read(),
+            };
+            let _gate = gate.ok_or(StoreError::Damaged { offset: first.offset() })?;
+            let state = self.state.lock();
+            state.check_running()?;
+            // The slots may have been overwritten since the plan.
+            if state.slot_epoch != plan.slot_epoch {
+                return Ok(false);
             }
-            for StoredPage { address, sum, has_newer_sectors, .. } in run {
-                let is_unchanged = !has_newer_sectors && gather.is_whole(address.index);
-                if verify == Verify::ChangedPages && is_unchanged {
-                    gather.accept(address.index, *sum);
-                } else if !gather.verify(address.index, *sum) {
-                    return Err(StoreError::Damaged { offset: address.offset() });
-                }
+            drop(state);
+            for adjacent in plan.stored.chunk_by(SlotRun::is_followed_by) {
+                self.read_adjacent(gather, adjacent, mode)?;
+                adjacent.iter().try_for_each(|run| check_run(gather, plan, run, verify))?;
             }
         }
-        Ok(())
+        plan.newer_sectors.iter().for_each(|(index, parts)| gather.apply_sectors(*index, parts));
+        plan.in_memory.iter().for_each(|(index, bytes, sum)| gather.put(*index, bytes, *sum));
+        Ok(true)
     }
 
-    /// Reads adjacent pages with one call. Returns whether the read succeeded.
-    fn read_run(&self, gather: &mut Gather, run: &[StoredPage], mode: ReadMode) -> bool {
-        let StoredPage { address, slot, .. } = run[0];
-        let buffer = gather.buffer_mut(address.index..address.index + run.len());
-        self.read_slot((slot, address.page), buffer, mode)
+    /// Reads adjacent runs with one call.
+    fn read_adjacent(
+        &self,
+        gather: &mut Gather,
+        runs: &[SlotRun],
+        mode: ReadMode,
+    ) -> Result<(), StoreError> {
+        let mut read = |runs: &[SlotRun]| {
+            let SlotRun { first, slot, .. } = runs[0];
+            let count: usize = runs.iter().map(|run| run.count).sum();
+            self.read_slot(
+                (slot, first.page),
+                gather.buffer_mut(first.index..first.index + count),
+                mode,
+            )
+        };
+        if read(runs) {
+            return Ok(());
+        }
+        // The error must name the unreadable block, which is the one to repair.
+        match runs.chunks(1).find(|run| mode != ReadMode::Disk || !read(run)) {
+            Some(run) => Err(StoreError::Damaged { offset: run[0].first.offset() }),
+            None => Ok(()),
+        }
     }
 
     /// Fills `buffer` from a slot, starting at `page`, without verifying it. Returns whether the
@@ -225,14 +170,15 @@ impl EngineCore {
         id: BlockId,
         version: BlockVersion,
     ) -> Result<BlockContent, StoreError> {
-        let length = u32::try_from(BLOCK).expect("64 KiB");
-        let mut gather = Gather::new(id.volume, id.start(), length);
-        let mut lost = 0;
-        if let Err(error) = self.fill(&mut gather, ReadMode::Disk, Verify::AllPages) {
-            let StoreError::Damaged { .. } = error else { return Err(error) };
-            gather = Gather::new(id.volume, id.start(), length);
-            lost = self.fill_pages(&mut gather)?;
-        }
+        let mut read = Read::new(id.volume, id.start(), BLOCK as u32, Verify::AllPages);
+        let (gather, lost) = match read.gather(self, ReadMode::Disk) {
+            Err(StoreError::Damaged { .. }) => {
+                let mut gather = Gather::new(id.volume, id.start(), BLOCK as u32);
+                let lost = self.fill_pages(&mut gather)?;
+                (gather, lost)
+            }
+            gather => (gather?, 0),
+        };
         Ok(BlockContent { version, lost, ..gather.into_block() })
     }
 
@@ -240,8 +186,8 @@ impl EngineCore {
     fn fill_pages(&self, gather: &mut Gather) -> Result<u16, StoreError> {
         let mut lost = 0;
         for address in gather.addresses() {
-            let length = u32::try_from(PAGE).expect("4 KiB");
-            match self.read(address.key.id.volume, address.offset(), length, Verify::AllPages) {
+            let volume = address.key.id.volume;
+            match Read::new(volume, address.offset(), PAGE as u32, Verify::AllPages).wait(self) {
                 Ok(found) if found.body.is_empty() => {}
                 Ok(found) => gather.put(address.index, &found.body, found.sums[0]),
                 Err(StoreError::Damaged { .. }) => lost |= 1 << address.page,
@@ -252,14 +198,14 @@ impl EngineCore {
     }
 
     pub(super) fn has_pages(&self, id: BlockId) -> Result<bool, StoreError> {
-        let addresses = Gather::new(id.volume, id.start(), BLOCK as u32).addresses();
-        let ReadSnapshot { whole, on_disk, rows, .. } = match self.snapshot(addresses) {
-            Err(StoreError::Damaged { .. }) => return Ok(true),
-            snapshot => snapshot?,
+        let plan = match self.plan_read(&Gather::new(id.volume, id.start(), BLOCK as u32)) {
+            // A lost page counts, and a damaged row is an error.
+            Err(StoreError::Damaged { .. }) => {
+                return index::entry(&*self.index, Key::of(id)).map(|_| true);
+            }
+            plan => plan?,
         };
-        let Some(rows) = rows.filter(|_| whole.is_empty()) else { return Ok(!whole.is_empty()) };
-        let valid = index::entry(&*rows, Key::of(id))?.map_or(0, |entry| entry.valid);
-        Ok(on_disk.iter().any(|(at, parts)| !parts.is_empty() || valid & (1 << at.page) != 0))
+        Ok(!(plan.in_memory.is_empty() && plan.stored.is_empty() && plan.newer_sectors.is_empty()))
     }
 
     pub(super) fn version(&self, key: Key) -> Result<BlockVersion, StoreError> {
@@ -315,6 +261,27 @@ impl EngineCore {
         let more = rows.len() > limit;
         Ok((rows.into_iter().take(limit).map(|(key, version)| (key.id, version)).collect(), more))
     }
+}
+
+/// Counts the pages of `run`, which were just read, as present.
+fn check_run(
+    gather: &mut Gather,
+    plan: &ReadPlan,
+    run: &SlotRun,
+    verify: Verify,
+) -> Result<(), StoreError> {
+    for address in (run.first.page..run.first.page + run.count).map(|page| run.first.at(page)) {
+        let (index, sum) = (address.index, run.sums[address.page]);
+        if verify == Verify::ChangedPages
+            && gather.is_whole(index)
+            && !plan.has_newer_sectors(index)
+        {
+            gather.accept(index, sum);
+        } else if !gather.verify(index, sum) {
+            return Err(StoreError::Damaged { offset: address.offset() });
+        }
+    }
+    Ok(())
 }
 
 /// A block's version according to the layers in memory.

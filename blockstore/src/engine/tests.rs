@@ -7,6 +7,7 @@ use futures_util::FutureExt;
 use world::internal::testing::{block_until, test_world};
 
 use super::*;
+use crate::ids::ServerId;
 use crate::{
     disk::{BLOCK, CHUNK, PAGE},
     ids::{ChainVersion, Order, chunk_hash},

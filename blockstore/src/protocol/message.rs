@@ -574,13 +574,15 @@ pub fn checksum(bytes: &[u8]) -> u32 {
 /// part.
 #[must_use]
 pub fn page_sums(offset: u64, bytes: &[u8]) -> Vec<u32> {
-    let first = usize::try_from(PAGE - offset % PAGE).expect("a page is small").min(bytes.len());
-    let (head, rest) = bytes.split_at(first);
-    let pages = rest.chunks(usize::try_from(PAGE).expect("a page is small"));
-    let mut sums = Vec::with_capacity(1 + pages.len());
-    if !head.is_empty() {
-        sums.push(checksum(head));
+    let (head, mut rest) = bytes.split_at(bytes.len().min((offset.wrapping_neg() % PAGE) as usize));
+    let mut sums = Vec::with_capacity(2 + rest.len() / PAGE as usize);
+    sums.extend((!head.is_empty()).then(|| checksum(head)));
+    while let Some((pages, later)) = rest.split_first_chunk()
+        && let Some(four) = super::four_sums::four_sums(pages)
+    {
+        sums.extend_from_slice(&four);
+        rest = later;
     }
-    sums.extend(pages.map(checksum));
+    sums.extend(rest.chunks(PAGE as usize).map(checksum));
     sums
 }

@@ -184,20 +184,15 @@ impl Reads {
         verify: Verify,
     ) -> Result<ReadResult, Refusal> {
         let Piece { volume, offset, length } = piece;
-        if let Some(found) = self.context.store.try_read_with(volume, offset, length, verify) {
+        let mut read = Arc::clone(&self.context.store).begin_read(volume, offset, length, verify);
+        if let Some(found) = read.attempt() {
             return Ok(found);
         }
         let miss = self.polling.begin();
-        let attempt = || self.context.store.poll_read(volume, offset, length, verify);
-        if let Some(found) = miss.poll(length, attempt).await {
+        if let Some(found) = miss.poll(length, || read.poll()).await {
             return Ok(found);
         }
-        let store = Arc::clone(&self.context.store);
-        let read = self
-            .context
-            .world
-            .blocking(move || store.read_with(volume, offset, length, verify))
-            .await;
+        let read = self.context.world.blocking(move || read.wait()).await;
         read.map_err(|error| {
             if let StoreError::Damaged { offset } = error {
                 self.repair.start(replica, BlockId::containing(volume, offset));

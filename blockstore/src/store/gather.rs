@@ -3,14 +3,14 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use world::buffer::Buffer;
+use world::{buffer::Buffer, internal::buffer::at_least};
 
 use super::{
     ReadResult,
-    overlay::{Key, PAGE_BYTES, apply_sectors},
+    overlay::{Key, PAGE_BYTES, PAGES, apply_sectors},
 };
 use crate::{
-    disk::{BLOCK, PAGE},
+    disk::PAGE,
     ids::{BlockId, Volume},
     protocol::message::{BlockContent, checksum},
 };
@@ -38,6 +38,11 @@ pub(crate) struct PageAddress {
 }
 
 impl PageAddress {
+    /// The address of a later `page` of the same block.
+    pub(crate) const fn at(self, page: usize) -> Self {
+        Self { key: self.key, page, index: self.index + page - self.page }
+    }
+
     /// The page's byte offset in the volume.
     pub(crate) fn offset(&self) -> u64 {
         self.key.id.start() + self.page as u64 * PAGE
@@ -52,21 +57,27 @@ impl Gather {
         Self { volume, offset, length, body: Buffer::default(), sums: vec![None; count] }
     }
 
+    /// The first page that the read has in each block, and the page of that block before which it ends.
+    pub(crate) fn blocks(&self) -> impl Iterator<Item = (PageAddress, usize)> + use<> {
+        let (volume, first, count) = (self.volume, self.offset / PAGE, self.sums.len());
+        let block_at = move |index: usize| {
+            let number = first + index as u64;
+            let key = Key::of(BlockId { volume, block: number / PAGES as u64 });
+            let page = (number % PAGES as u64) as usize;
+            (PageAddress { key, page, index }, PAGES.min(page + count - index))
+        };
+        let mut next = 0;
+        std::iter::from_fn(move || {
+            let (address, end) = (next < count).then(|| block_at(next))?;
+            next += end - address.page;
+            Some((address, end))
+        })
+    }
+
     /// The addresses of all pages, in order.
     pub(crate) fn addresses(&self) -> Vec<PageAddress> {
-        let first = self.offset / PAGE;
-        let mut key = None::<Key>;
-        (0..self.sums.len())
-            .map(|index| {
-                let number = first + index as u64;
-                let id = BlockId { volume: self.volume, block: number / (BLOCK / PAGE) };
-                let key = match key {
-                    Some(same) if same.id == id => same,
-                    _ => *key.insert(Key::of(id)),
-                };
-                let page = usize::try_from(number % (BLOCK / PAGE)).expect("less than sixteen");
-                PageAddress { key, page, index }
-            })
+        self.blocks()
+            .flat_map(|(first, end)| (first.page..end).map(move |page| first.at(page)))
             .collect()
     }
 
@@ -76,9 +87,7 @@ impl Gather {
         let bytes = pages.start * PAGE_BYTES..pages.end * PAGE_BYTES;
         if self.body.is_empty() {
             // A pooled buffer need not be cleared, and suits direct I/O.
-            let length = self.sums.len() * PAGE_BYTES;
-            self.body =
-                Buffer::pooled(length.next_power_of_two()).unwrap_or_else(|| Buffer::new(length));
+            self.body = at_least(self.sums.len() * PAGE_BYTES);
         }
         &mut self.body[bytes]
     }
@@ -164,7 +173,7 @@ impl Gather {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::message::page_sums;
+    use crate::{disk::BLOCK, protocol::message::page_sums};
 
     /// A read in which only `pages` are present, each filled with its own number.
     fn with(offset: u64, length: u64, pages: &[u8]) -> Gather {

@@ -6,6 +6,7 @@ use std::{cmp::Ordering, collections::BTreeMap};
 use bytes::{Bytes, BytesMut};
 
 use super::HashRange;
+pub(crate) use super::pages::{PAGE_BYTES, PAGES, Page, Pages};
 use crate::{
     disk::{BLOCK, CHUNK, PAGE, SECTOR},
     ids::{BlockId, BlockVersion, Volume, chunk_hash},
@@ -15,10 +16,6 @@ use crate::{
     },
 };
 
-/// Bytes per page, as a `usize`.
-pub(crate) const PAGE_BYTES: usize = PAGE as usize;
-/// Pages per block.
-pub(crate) const PAGES: usize = (BLOCK / PAGE) as usize;
 const ALL_SECTORS: u8 = 0xff;
 /// A change of at most this many pages of a block is small, and goes to the journal.
 const SMALL_CHANGE_PAGES: u32 = 4;
@@ -72,17 +69,6 @@ impl Key {
     }
 }
 
-/// A changed page.
-#[derive(Clone)]
-pub(crate) enum Page {
-    /// The whole page and its checksum.
-    Whole { bytes: Bytes, sum: u32 },
-    /// Only the sectors in `mask` changed; the others come from lower layers.
-    Partial { mask: u8, bytes: BytesMut },
-    /// The page has no good copy. Only a write of the whole page repairs it.
-    Lost,
-}
-
 /// The changes of one block.
 #[derive(Clone, Default)]
 pub(crate) struct DirtyBlock {
@@ -95,7 +81,7 @@ pub(crate) struct DirtyBlock {
     pub(crate) cleared: u16,
     /// Bitmap of the changed pages that are durable in the journal, but not checkpointed.
     pub(crate) journaled: u16,
-    pub(crate) pages: [Option<Page>; PAGES],
+    pub(crate) pages: Pages,
 }
 
 /// A discard of a wide range, limited to the chunks of one group.
@@ -188,20 +174,25 @@ impl Layer {
     fn write(&mut self, write: &Write, version: BlockVersion) {
         let mut offset = write.offset;
         let mut body = write.body.clone();
-        let mut sums = write.sums.iter();
+        let mut sums = write.sums.iter().copied();
         while !body.is_empty() {
             let key = Key::of(BlockId::containing(write.volume, offset));
             let discarded = self.discarded(key);
             let dirty = self.blocks.entry(key).or_default();
             dirty.version = version;
             dirty.cleared |= discarded;
+            if offset == key.id.start() && body.len() as u64 >= BLOCK {
+                self.bytes += dirty.put_block(body.split_to(BLOCK as usize), &mut sums);
+                offset = offset.wrapping_add(BLOCK);
+                continue;
+            }
             let end = key.id.start() + (BLOCK - 1);
             while !body.is_empty() && offset <= end {
                 let within = usize::try_from(offset % PAGE).expect("less than a page");
                 let part = body.split_to(body.len().min(PAGE_BYTES - within));
                 let page = usize::try_from(offset % BLOCK / PAGE).expect("less than sixteen");
                 offset = offset.wrapping_add(part.len() as u64);
-                let sum = sums.next().copied().unwrap_or_default();
+                let sum = sums.next().unwrap_or_default();
                 self.bytes += dirty.put(page, within, part, sum);
             }
         }
@@ -267,24 +258,33 @@ impl Layer {
         dirty.replaced = true;
         dirty.whiteout = key.id.volume.is_epoch() && content.version != BlockVersion::default();
         let mut body = content.body.clone();
-        let mut sums = content.sums.iter();
+        let mut sums = content.sums.iter().copied();
+        if content.pages == u16::MAX && body.len() as u64 == BLOCK {
+            self.bytes += dirty.put_block(body, &mut sums);
+            return;
+        }
         for page in (0..PAGES).filter(|page| content.pages & (1 << page) != 0) {
             let bytes = body.split_to(PAGE_BYTES.min(body.len()));
-            self.bytes += dirty.put(page, 0, bytes, sums.next().copied().unwrap_or_default());
+            self.bytes += dirty.put(page, 0, bytes, sums.next().unwrap_or_default());
         }
         for page in (0..PAGES).filter(|page| content.lost & (1 << page) != 0) {
-            dirty.pages[page] = Some(Page::Lost);
+            dirty.pages.separate()[page] = Some(Page::Lost);
             self.bytes += PAGE;
         }
+    }
+
+    /// Whether this layer changes any page of the block.
+    pub(crate) fn touches(&self, key: Key) -> bool {
+        self.blocks.contains_key(&key) || self.discarded(key) != 0
     }
 
     /// Looks up a page in this layer.
     pub(crate) fn lookup(&self, key: Key, page: usize) -> Lookup {
         if let Some(dirty) = self.blocks.get(&key) {
-            match &dirty.pages[page] {
-                Some(Page::Whole { bytes, sum }) => return Lookup::Whole(bytes.clone(), *sum),
+            match dirty.pages.get(page) {
+                Some(Page::Whole { bytes, sum }) => return Lookup::Whole(bytes, sum),
                 Some(Page::Partial { mask, bytes }) => {
-                    return Lookup::Below(vec![(*mask, Bytes::copy_from_slice(bytes))]);
+                    return Lookup::Below(vec![(mask, bytes.freeze())]);
                 }
                 Some(Page::Lost) => return Lookup::Lost,
                 None if dirty.cleared & (1 << page) != 0 => return Lookup::Zero,
@@ -364,9 +364,17 @@ impl Layer {
 }
 
 impl DirtyBlock {
+    /// Writes all pages, with the next ones of `sums`. Returns the bytes of memory added.
+    fn put_block(&mut self, bytes: Bytes, sums: &mut impl Iterator<Item = u32>) -> u64 {
+        let grown = BLOCK - self.bytes();
+        self.pages =
+            Pages::Block { bytes, sums: std::array::from_fn(|_| sums.next().unwrap_or_default()) };
+        grown
+    }
+
     /// Writes part of a page. Returns the bytes of memory added.
     fn put(&mut self, page: usize, within: usize, part: Bytes, sum: u32) -> u64 {
-        let slot = &mut self.pages[page];
+        let slot = &mut self.pages.separate()[page];
         let grown = if slot.is_none() { PAGE } else { 0 };
         if part.len() == PAGE_BYTES {
             *slot = Some(Page::Whole { bytes: part, sum });
@@ -401,13 +409,9 @@ impl DirtyBlock {
         self.whiteout = false;
         self.cleared |= mask;
         self.journaled &= !mask;
-        let mut shrunk = 0;
-        for (page, slot) in self.pages.iter_mut().enumerate() {
-            if mask & (1 << page) != 0 && slot.take().is_some() {
-                shrunk += PAGE;
-            }
-        }
-        shrunk
+        let before = self.bytes();
+        self.pages.replace(mask, Pages::None);
+        before - self.bytes()
     }
 
     fn supersede(&mut self, newer: Self) {
@@ -418,12 +422,9 @@ impl DirtyBlock {
         self.version = self.version.max(newer.version);
         self.whiteout &= newer.cleared == 0;
         self.cleared |= newer.cleared;
-        self.journaled = self.journaled & !(newer.cleared | newer.mask()) | newer.journaled;
-        for (page, change) in newer.pages.into_iter().enumerate() {
-            if change.is_some() || newer.cleared & (1 << page) != 0 {
-                self.pages[page] = change;
-            }
-        }
+        let replaced = newer.cleared | newer.mask();
+        self.journaled = self.journaled & !replaced | newer.journaled;
+        self.pages.replace(replaced, newer.pages);
     }
 
     /// Whether the change can be journaled: it writes pages and discards none.
@@ -438,12 +439,12 @@ impl DirtyBlock {
 
     /// The total size of the changed pages.
     pub(crate) fn bytes(&self) -> u64 {
-        self.pages.iter().flatten().count() as u64 * PAGE
+        u64::from(self.mask().count_ones()) * PAGE
     }
 
     /// Bitmap of the changed pages.
     pub(crate) fn mask(&self) -> u16 {
-        (0..PAGES).fold(0, |mask, page| mask | (u16::from(self.pages[page].is_some()) << page))
+        self.pages.mask()
     }
 }
 

@@ -84,8 +84,8 @@ impl Header {
             header.put_u64_le(dirty.version.chain.0);
             header.put_u64_le(dirty.version.order.0);
             header.put_u16_le(dirty.mask());
-            for page in dirty.pages.iter().flatten() {
-                let sum = if let Page::Whole { sum, .. } = page { Some(*sum) } else { None };
+            for page in dirty.pages.changed() {
+                let sum = if let Page::Whole { sum, .. } = page { Some(sum) } else { None };
                 header.put_u8(u8::from(sum.is_some()));
                 header.put_u32_le(sum.unwrap_or_default());
             }
@@ -114,7 +114,7 @@ impl Header {
             for page in (0..PAGES).filter(|page| journaled & (1 << page) != 0) {
                 let (present, sum) = (rest.try_get_u8().ok()?, rest.try_get_u32_le().ok()?);
                 let found = if present == 0 { None } else { next(sum) };
-                dirty.pages[page] =
+                dirty.pages.separate()[page] =
                     Some(found.map_or(Page::Lost, |bytes| Page::Whole { bytes, sum }));
             }
             blocks.push((Key::of(id), dirty));

@@ -13,7 +13,7 @@ use crate::{
 fn open(dir: &Path, generation: Generation) -> (Journal, [Vec<(u64, Option<u8>)>; 2]) {
     let (journal, recovered) = Journal::open(&World::real(), dir, generation).unwrap();
     let pages = |layer: Layer| {
-        let page = |dirty: &DirtyBlock| match &dirty.pages[3] {
+        let page = |dirty: &DirtyBlock| match dirty.pages.get(3) {
             Some(Page::Whole { bytes, .. }) => Some(bytes[0]),
             _ => None,
         };
@@ -54,7 +54,7 @@ fn change(number: u64) -> (Key, DirtyBlock) {
     let bytes = Bytes::from(vec![number as u8 + 1; PAGE_BYTES]);
     let version = BlockVersion { chain: ChainVersion(1), order: Order(number) };
     let mut dirty = DirtyBlock { version, ..DirtyBlock::default() };
-    dirty.pages[3] = Some(Page::Whole { sum: checksum(&bytes), bytes });
+    dirty.pages.separate()[3] = Some(Page::Whole { sum: checksum(&bytes), bytes });
     (Key::of(BlockId { volume: Volume(1), block: number }), dirty)
 }
 

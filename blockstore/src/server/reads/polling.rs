@@ -39,7 +39,11 @@ impl Polling {
 impl Miss<'_> {
     /// Repeats `attempt` for a read of `length` bytes, if that is likely to pay. Other tasks run in
     /// between.
-    pub(super) async fn poll<T>(&self, length: u32, attempt: impl Fn() -> Option<T>) -> Option<T> {
+    pub(super) async fn poll<T>(
+        &self,
+        length: u32,
+        mut attempt: impl FnMut() -> Option<T>,
+    ) -> Option<T> {
         let is_alone = || self.0.misses.load(Relaxed) == 1;
         if u64::from(length) > MAX_POLLED_BYTES || !is_alone() {
             return None;
