@@ -171,7 +171,7 @@ world::seeded_bugs! {
         ),
         KeepWrittenExtent(
             "keep-written-extent",
-            "a stream buffer is kept although one of its pages is written",
+            "a run is kept whole although one of its pages is written",
             Test("read_ahead_sees_concurrent_changes")
         ),
         LogBlankedEarly(

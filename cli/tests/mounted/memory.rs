@@ -1,11 +1,14 @@
 //! Checks a mount's peak memory use against its cache limit. `cargo xtask soak` runs these tests
 //! with a million files and 100 GB.
 
-use std::{fs, io::Write as _, os::unix::fs::FileExt as _};
+use std::{fs, io::Write as _, os::unix::fs::FileExt as _, process::Command};
 
 use rustix::fs::{FallocateFlags, fallocate};
 
-use crate::harness::{Cluster, operations};
+use crate::{
+    harness::{Cluster, describe, operations, program},
+    timers,
+};
 
 const MIB: u64 = 1 << 20;
 /// The configured cache size.
@@ -18,13 +21,18 @@ const BYTES_PER_INODE: u64 = 128;
 
 /// Starts a cluster with one replica. Also returns the pid of a second mount with the small cache.
 fn small_cache_mount() -> (Cluster, u32) {
+    let cluster = start_with_small_cache();
+    let mount = cluster.mount_second();
+    (cluster, mount)
+}
+
+fn start_with_small_cache() -> Cluster {
     let cluster = Cluster::new();
     cluster.start(&["--replicas", "1"]);
     let mut client =
         fs::File::options().append(true).open(cluster.path("data/run/client.toml")).unwrap();
     writeln!(client, "[cache]\nmib = {}", CACHE_BYTES / MIB).unwrap();
-    let mount = cluster.mount_second();
-    (cluster, mount)
+    cluster
 }
 
 fn assert_peak_rss(pid: u32, limit: u64) {
@@ -42,6 +50,61 @@ fn page_does_not_pin_its_write_buffer() {
     let piece = vec![7; MIB as usize];
     (0..500).for_each(|page| file.write_all_at(&piece, page * 4096).unwrap());
     assert_peak_rss(mount, MAX_RSS);
+}
+
+#[test]
+fn used_page_does_not_pin_its_run() {
+    let (cluster, mount) = small_cache_mount();
+    let file = fs::File::create_new(cluster.path("mnt2/f")).unwrap();
+    let piece = vec![7; MIB as usize];
+    for mib in 0..300 {
+        file.write_all_at(&piece, mib * MIB).unwrap();
+        (0..=mib)
+            .for_each(|earlier| file.write_all_at(&piece[..4096], earlier * MIB + 8192).unwrap());
+    }
+    assert_peak_rss(mount, MAX_RSS);
+}
+
+/// Makes the second mount count its allocations in the file `allocations.PID`. Returns that pid.
+fn mount_counting_allocations(cluster: &Cluster) -> u32 {
+    let (source, library) = (cluster.path("count.c"), cluster.path("count.so"));
+    fs::write(&source, include_str!("calls/count_allocations.c")).unwrap();
+    let mut build = Command::new("cc");
+    build.args(["-shared", "-fPIC", "-o"]).arg(&library).arg(source);
+    let mut mount = timers::command(program());
+    mount.args(["mount", &cluster.text("data"), &cluster.text("mnt2"), "--detach"]);
+    mount.env("LD_PRELOAD", library).env("COUNT_FILE", cluster.path("allocations"));
+    for mut command in [build, mount] {
+        let output = command.output().unwrap();
+        assert!(output.status.success(), "{}", describe(&output));
+    }
+    cluster.pid("mount-mnt2")
+}
+
+#[test]
+fn stream_costs_few_allocations_and_faults() {
+    const MEASURED_MIB: u64 = 128;
+    let cluster = start_with_small_cache();
+    let mount = mount_counting_allocations(&cluster);
+    let counts = || {
+        let allocations = fs::read(cluster.path(&format!("allocations.{mount}"))).unwrap();
+        let stat = fs::read_to_string(format!("/proc/{mount}/stat")).unwrap();
+        let faults = stat.rsplit_once(')').unwrap().1.split_whitespace().nth(7).unwrap();
+        (u64::from_ne_bytes(allocations.try_into().unwrap()), faults.parse::<u64>().unwrap())
+    };
+    let mut file = fs::File::create_new(cluster.path("mnt2/f")).unwrap();
+    let mut write = |mib: u64| {
+        let piece = vec![7; MIB as usize];
+        (0..mib).for_each(|_| file.write_all(&piece).unwrap());
+        file.sync_all().unwrap();
+        counts()
+    };
+    // Without huge pages, filling the cache takes a fault for each page.
+    let (before, after) = (write(2 * CACHE_BYTES / MIB), write(MEASURED_MIB));
+    let (allocations, faults) =
+        ((after.0 - before.0) / MEASURED_MIB, (after.1 - before.1) / MEASURED_MIB);
+    eprintln!("for each MiB: {allocations} allocations, {faults} faults");
+    assert!((1..=200).contains(&allocations) && faults <= 30);
 }
 
 #[test]

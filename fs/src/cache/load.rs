@@ -17,8 +17,8 @@ use lockservice::{Mode, Name};
 use crate::{
     bug::{self, Bug},
     cache::state::{
-        entry::CachedInode,
-        file_pages::{address, bytes_of},
+        entry::{CachedInode, Content},
+        file_pages::address,
     },
     context::Context,
     error::Error,
@@ -45,15 +45,8 @@ const DIRECTORY_READ_AHEAD: u64 = 16;
 /// The largest read of file data. Longer ranges are split at multiples of this size, so a reader
 /// can use the first part while the others are in flight.
 const MAX_READ_BYTES: u64 = 1 << 20;
-
-/// How loaded file data is cached.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum CacheAs {
-    /// As single pages, which can be changed and evicted individually.
-    Pages,
-    /// As stream buffers where possible, for data that is read once.
-    Buffers,
-}
+/// A read of up to this size is copied, because it may be a part of a larger buffer.
+const MAX_COPIED_BYTES: usize = 64 << 10;
 
 /// The state at the start of a load, for validating its result.
 #[derive(Clone)]
@@ -69,12 +62,6 @@ struct DataRead {
     first: u64,
     count: u64,
     at: Offset,
-}
-
-impl DataRead {
-    fn pages(&self) -> Range<u64> {
-        self.first..self.first + self.count
-    }
 }
 
 /// Keeps a disk read registered in the cache until it is dropped.
@@ -298,27 +285,27 @@ impl Loader {
                 Err(damaged) if at == first => return Err(damaged_at(damaged, *at)),
                 Err(_) => continue,
             };
-            let mut state = self.ctx.state.lock();
-            if !state.cache.has_page(*at)
-                && state.journal.image(*at).is_none()
-                && state.cache.is_page_of(*at, *lock)
-                && held.contains(lock)
-                && self.may_cache_metadata(&state, &ticket, *lock)
-            {
-                state.cache.insert_page(*at, content, *lock);
+            if held.contains(lock) {
+                self.cache_page(&ticket, *at, *lock, content);
             }
         }
         Ok(())
     }
 
+    /// Caches a metadata page that was read since `ticket`, if it is the newest version. Returns whether it
+    /// is.
+    fn cache_page(&self, ticket: &Ticket, at: Offset, lock: Name, content: Content) -> bool {
+        let mut state = self.ctx.state.lock();
+        !state.cache.has_page(at)
+            && state.journal.image(at).is_none()
+            && state.cache.is_page_of(at, lock)
+            && self.may_cache_metadata(&state, ticket, lock)
+            && state.cache.insert_page(at, content, lock)
+    }
+
     /// Loads `pages` of file `ino`, except those that another task is loading. If nothing is left
     /// to read, waits for the load of the first page.
-    pub(crate) async fn load_data(
-        &self,
-        ino: InodeNo,
-        pages: Range<u64>,
-        cache_as: CacheAs,
-    ) -> Result<(), Error> {
+    pub(crate) async fn load_data(&self, ino: InodeNo, pages: Range<u64>) -> Result<(), Error> {
         self.load_allocation_map(ino).await?;
         let first = pages.start;
         let started = self.ctx.world.clock.now();
@@ -329,12 +316,9 @@ impl Loader {
                 return Ok(());
             }
             self.load_inline(&mut state, ino, pages.clone());
-            if cache_as == CacheAs::Pages {
-                state.cache.copy_from_buffer(ino, first);
-            }
             let was_idle = !state.cache.has_loads();
             let Some(cached) = state.cache.inode(ino) else { return Ok(()) };
-            let missing = pages.filter(|page| cached.is_missing(*page));
+            let missing = cached.missing_in(pages);
             let planned = plan_reads(&cached.inode, missing, |at| state.cache.is_loading(at));
             let disk_epoch = cached.disk_epoch;
             let at = address(&cached.inode, first);
@@ -359,11 +343,7 @@ impl Loader {
                     let took = self.ctx.world.clock.now().since(started);
                     self.ctx.state.lock().cache.read_ahead_limit.record_latency(took);
                 }
-                if cache_as == CacheAs::Pages
-                    || !self.cache_buffer(ino, ticket, disk_epoch, &read, &bytes)
-                {
-                    self.cache_pages(ino, ticket, disk_epoch, &read, &bytes);
-                }
+                self.cache_data(ino, ticket, disk_epoch, read.first, bytes);
                 drop(loading);
                 Ok::<_, Error>(())
             }
@@ -387,44 +367,15 @@ impl Loader {
             .then_some(cached.inode.size)
     }
 
-    /// Caches a read as one stream buffer, if all of it is valid and within the file. Returns
-    /// whether it did.
-    fn cache_buffer(
-        &self,
-        ino: InodeNo,
-        ticket: &Ticket,
-        disk_epoch: u64,
-        read: &DataRead,
-        bytes: &Bytes,
-    ) -> bool {
+    /// Caches a read from page `first` on, if it is still valid.
+    fn cache_data(&self, ino: InodeNo, ticket: &Ticket, disk_epoch: u64, first: u64, bytes: Bytes) {
+        let is_small = bytes.len() <= MAX_COPIED_BYTES;
+        let bytes = if is_small { Bytes::copy_from_slice(&bytes) } else { bytes };
         let mut state = self.ctx.state.lock();
-        self.size_if_unchanged(&state, ino, ticket, disk_epoch)
-            .is_some_and(|size| bytes_of(read.pages()).end <= size)
-            && state.cache.put_buffer(ino, read.first, bytes.clone())
-    }
-
-    /// Caches a read as single pages, if it is still valid.
-    fn cache_pages(
-        &self,
-        ino: InodeNo,
-        ticket: &Ticket,
-        disk_epoch: u64,
-        read: &DataRead,
-        bytes: &Bytes,
-    ) {
-        // Pages are evicted individually, so each needs its own allocation. They are copied before
-        // the mutex is taken.
-        let pages = bytes.chunks(PAGE as usize).map(Bytes::copy_from_slice);
-        let pages: Vec<(u64, Bytes)> = read.pages().zip(pages).collect();
-        let mut state = self.ctx.state.lock();
-        let Some(size) = self.size_if_unchanged(&state, ino, ticket, disk_epoch) else { return };
-        for (page, mut bytes) in pages {
-            // Bytes past the end of the file are stale.
-            let remaining = size.saturating_sub(page * PAGE);
-            if remaining < PAGE {
-                bytes = Bytes::copy_from_slice(&bytes[..remaining as usize]);
-            }
-            state.cache.put_loaded(ino, page, bytes);
+        let size = self.size_if_unchanged(&state, ino, ticket, disk_epoch);
+        // Bytes past the end of the file are stale.
+        if let Some(size) = size.filter(|size| *size > first * PAGE) {
+            state.cache.put_loaded(ino, first, bytes, size - first * PAGE);
         }
     }
 
@@ -436,13 +387,12 @@ impl Loader {
             return;
         }
         let Some(cached) = state.cache.inode(ino) else { return };
-        let inline_pages = pages.filter(|page| cached.on_disk(*page)).filter_map(|page| {
+        let inline_pages = cached.missing_in(pages).filter_map(|page| {
             let bytes = state.journal.inline().get(address(&cached.inode, page)?)?;
-            let end = cached.inode.size - page * PAGE;
-            Some((page, bytes.slice(..bytes.len().min(end as usize))))
+            Some((page, bytes.clone(), cached.inode.size - page * PAGE))
         });
-        for (page, bytes) in inline_pages.collect::<Vec<_>>() {
-            state.cache.put_loaded(ino, page, bytes);
+        for (page, bytes, length) in inline_pages.collect::<Vec<_>>() {
+            state.cache.put_loaded(ino, page, bytes, length);
         }
     }
 }

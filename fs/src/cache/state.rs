@@ -9,8 +9,7 @@ mod file_data;
 pub(crate) mod file_pages;
 mod packed;
 pub(crate) mod read_ahead_limit;
-pub(crate) mod stream;
-pub(crate) mod write_data;
+pub(crate) mod runs;
 
 use std::{
     collections::BTreeMap,
@@ -43,7 +42,7 @@ pub(crate) const PAGE_COST: u64 = 4096 + 256;
 /// - `bytes` and `dirty_bytes` are the sums over all entries. File pages are therefore added and
 ///   removed only by methods of this type, such as [`Cache::update_pages`].
 /// - A metadata page that belongs to an inode is cached only while the inode is.
-/// - Every page and stream buffer has a key in `clock`. A key may outlive its entry.
+/// - Every metadata page and every buffer of file data has a key in `clock`. A key may outlive its entry.
 /// - No inode is in both `inodes` and `packed`.
 pub(crate) struct Cache {
     inodes: BTreeMap<InodeNo, Box<CachedInode>>,

@@ -14,16 +14,16 @@ const MAX_FILLED_GAP: u64 = 16 << 10;
 /// One write request: its address and its data.
 pub(crate) type DiskWrite = (Offset, Vec<Bytes>);
 
-/// Joins file pages, sorted by address, and pads short ones. `new_extents` maps the address of each
-/// newly reserved extent to its length.
-pub(crate) fn coalesce_pages(
-    pages: &[(Offset, Bytes)],
+/// Joins runs of file pages, sorted by address, and pads short pages. No run may cross a multiple of
+/// [`MAX_WRITE_BYTES`]. `new_extents` maps the address of each newly reserved extent to its length.
+pub(crate) fn coalesce_runs(
+    runs: &[(Offset, Bytes)],
     new_extents: &BTreeMap<Offset, u64>,
 ) -> Vec<DiskWrite> {
     let zeros = Bytes::from_static(&ZEROS);
     let mut writes: Vec<DiskWrite> = Vec::new();
     let mut length = 0;
-    for (at, bytes) in pages {
+    for (at, bytes) in runs {
         let joins = writes.last().is_some_and(|(start, _)| {
             let end = start.0 + length;
             let gap = at.0 - end;
@@ -46,10 +46,11 @@ pub(crate) fn coalesce_pages(
             length += PAGE;
         }
         data.push(bytes.clone());
-        if bytes.len() < PAGE as usize {
-            data.push(zeros.slice(bytes.len()..));
+        let padded = bytes.len().max(1).next_multiple_of(PAGE as usize);
+        if bytes.len() < padded {
+            data.push(zeros.slice(..padded - bytes.len()));
         }
-        length += PAGE;
+        length += padded as u64;
     }
     writes
 }
@@ -85,7 +86,7 @@ mod tests {
         let pages: Vec<_> = pages.iter().map(page).collect();
         let new_extents =
             new_extents.iter().map(|(n, count)| (Offset(n * PAGE), count * PAGE)).collect();
-        let all = coalesce_pages(&pages, &new_extents);
+        let all = coalesce_runs(&pages, &new_extents);
         all.iter().map(|(at, data)| (at.0 / PAGE, data.concat().len() / PAGE as usize)).collect()
     }
 
@@ -105,7 +106,7 @@ mod tests {
     #[test]
     fn short_page_is_padded_with_zeros() {
         let pages = [(Offset(PAGE), Bytes::from_static(b"abc")), (Offset(2 * PAGE), Bytes::new())];
-        let all = coalesce_pages(&pages, &BTreeMap::new());
+        let all = coalesce_runs(&pages, &BTreeMap::new());
         let bytes = [&b"abc"[..], &[0; 2 * PAGE as usize - 3]].concat();
         assert!(matches!(&all[..], [(Offset(PAGE), data)] if data.concat() == bytes));
     }

@@ -20,7 +20,7 @@ use crate::{
     bug::{self, Bug, InternalBug},
     disk::{
         MAX_CONCURRENT_WRITES, RETRY_INTERVAL, WhenFull,
-        coalesce::{DiskWrite, coalesce_blocks, coalesce_pages},
+        coalesce::{DiskWrite, coalesce_blocks, coalesce_runs},
     },
     error::Error,
     journal::{
@@ -143,7 +143,7 @@ impl JournalWriter {
         durability: Durability,
     ) -> Result<(), Error> {
         let is_full = &AtomicBool::new(false);
-        stream::iter(coalesce_pages(&pages, &BTreeMap::new()).into_iter().map(Ok::<_, Error>))
+        stream::iter(coalesce_runs(&pages, &BTreeMap::new()).into_iter().map(Ok::<_, Error>))
             .try_for_each_concurrent(MAX_CONCURRENT_WRITES, |(at, data)| async move {
                 let end = Offset(at.0 + data.iter().map(Bytes::len).sum::<usize>() as u64);
                 let result = self.ctx.retry_io(|| self.write_in_place(at, &data, durability)).await;

@@ -173,7 +173,7 @@ impl Fs {
 fn next_data(cached: &CachedInode, offset: u64) -> Option<u64> {
     let page = offset / PAGE;
     let on_disk = cached.next_allocated(page).map(|range| range.start);
-    let first = on_disk.into_iter().chain(cached.data.next_dirty(page)).min()?;
+    let first = on_disk.into_iter().chain(cached.data.runs.next_dirty(page)).min()?;
     Some(offset.max(first * PAGE)).filter(|at| *at < cached.size)
 }
 
@@ -183,7 +183,7 @@ fn next_hole(cached: &CachedInode, offset: u64) -> u64 {
         let page = at / PAGE;
         at = match cached.next_allocated(page).filter(|range| range.contains(&page)) {
             Some(range) => range.end * PAGE,
-            None if cached.data.next_dirty(page) == Some(page) => (page + 1) * PAGE,
+            None if cached.data.runs.is_dirty(page) => (page + 1) * PAGE,
             None => return at,
         };
     }
@@ -271,7 +271,7 @@ impl Tx<'_> {
         self.need_allocation_map(ino)?;
         self.need_journal_space(ino, &punch)?;
         for (page, ..) in &parts {
-            if cached.data.get(*page).is_none() && cached.on_disk(*page) {
+            if cached.is_missing(*page) {
                 return Err(Need::Data(ino, *page, 1).into());
             }
         }
@@ -284,9 +284,9 @@ impl Tx<'_> {
         // The attempt must not stop after this point.
         self.edit_allocation(ino, &punch, size_on_disk)?;
         let state = &mut *self.state;
-        let sequence = state.cache.next_sequence();
+        let disk_epoch = state.cache.next_sequence();
         for (page, from, to) in parts {
-            state.cache.zero_part(ino, page, from, to, sequence);
+            state.cache.change_runs(ino, |runs, change| runs.zero_part(page, from..to, change));
         }
         state.cache.update_pages(ino, |pages| pages.remove(whole.clone()));
         let Some(cached) = state.cache.inode_mut(ino) else { return Ok(Vec::new()) };
@@ -296,7 +296,7 @@ impl Tx<'_> {
             state.writeback.claim(cached);
             // Until the discard completes, the disk's data is invalid, and so are loads in flight.
             cached.discarding = whole.start..end;
-            cached.disk_epoch = sequence;
+            cached.disk_epoch = disk_epoch;
         }
         state.update_writeback_queue(ino, time);
         Ok(discards)

@@ -10,14 +10,10 @@ use lockservice::Mode;
 use super::Changes;
 use crate::{
     cache::{
-        load::CacheAs,
         read::gather,
         state::{
-            cursors::ReadAhead,
-            entry::CachedInode,
-            file_pages::{bytes_of, patch},
+            cursors::ReadAhead, entry::CachedInode, file_pages::bytes_of,
             read_ahead_limit::WindowLimit,
-            write_data::WriteData,
         },
     },
     error::{Error, FileError},
@@ -38,7 +34,6 @@ impl Changes<'_> {
     /// See [`Fs::write`].
     pub async fn write(&self, ino: InodeNo, offset: u64, data: Bytes) -> Result<(), FileError> {
         self.take_writeback_error(ino)?;
-        let data = WriteData::new(data, offset);
         self.driver
             .run_change(Access::Io, |tx| tx.write_through_gates(ino, Some(offset), &data))
             .await
@@ -48,12 +43,7 @@ impl Changes<'_> {
     /// See [`Fs::append`].
     pub async fn append(&self, ino: InodeNo, data: Bytes) -> Result<u64, FileError> {
         self.take_writeback_error(ino)?;
-        let size = {
-            let mut state = self.ctx.state.lock();
-            state.served_appends.own_appends += 1;
-            state.cache.inode(ino).map_or(0, |cached| cached.size)
-        };
-        let data = WriteData::new(data, size);
+        self.ctx.state.lock().served_appends.own_appends += 1;
         self.driver.run_change(Access::Io, |tx| tx.write_through_gates(ino, None, &data)).await
     }
 }
@@ -106,8 +96,11 @@ impl Fs {
                 }
                 let pieces = gather(cached, ino, offset, end)?;
                 let (size, was_prefetched) = (cached.size, take(&mut cached.data.is_prefetched));
-                prefetch = read_ahead(cached, offset..end, limit, self.ctx.cache_capacity());
-                if let Some((ahead, CacheAs::Buffers)) = &prefetch {
+                prefetch = read_ahead(cached, offset..end, limit);
+                let (cursors, capacity) = (&cached.data.cursors, self.ctx.cache_capacity());
+                if let Some(ahead) = &prefetch
+                    && cursors.is_streaming(&bytes_of(ahead.pages.clone()), capacity)
+                {
                     let now = self.ctx.world.clock.now();
                     tx.state.cache.read_ahead_limit.record_stream((ino, ahead.stream), now);
                 }
@@ -117,12 +110,12 @@ impl Fs {
                 Ok(pieces)
             })
             .await?;
-        if let Some((ReadAhead { pages, .. }, cache_as)) = prefetch
+        if let Some(ReadAhead { pages, .. }) = prefetch
             && let Some(fs) = self.weak_self.upgrade()
         {
             // An error recurs for the read that needs the data.
             self.ctx.world.spawn("read-ahead", async move {
-                let _ = fs.loader.load_data(ino, pages, cache_as).await;
+                let _ = fs.loader.load_data(ino, pages).await;
             });
         }
         Ok(pieces)
@@ -141,7 +134,8 @@ impl Fs {
         let Ok(ino) = state.replica_files.current(ino) else { return };
         let (bytes, capacity) = (offset..offset.saturating_add(length), self.ctx.cache_capacity());
         if state.cache.inode(ino).is_some_and(|it| it.data.cursors.is_streaming(&bytes, capacity)) {
-            state.cache.update_pages(ino, |pages| pages.drop_consumed(bytes));
+            let consumed = bytes.start / PAGE..bytes.end / PAGE;
+            state.cache.update_pages(ino, |pages| pages.runs.drop_consumed(consumed));
         }
     }
 
@@ -153,17 +147,16 @@ impl Fs {
     /// As [`Fs::write`].
     pub async fn write_mapped(&self, ino: InodeNo, offset: u64, data: Bytes) -> Result<(), Error> {
         self.take_writeback_error(ino)?;
-        let data = WriteData::new(data, offset);
         self.driver
             .run_io(|tx| {
                 tx.state.mappable_pages.on_page(ino);
                 tx.hold(ino.lock(), Mode::Exclusive)?;
                 tx.regular(ino)?;
                 let within = tx.state.cache[ino].size.saturating_sub(offset);
-                if within >= data.bytes().len() as u64 {
+                if within >= data.len() as u64 {
                     return tx.write(ino, Some(offset), &data).map(drop);
                 }
-                let data = WriteData::new(data.bytes().slice(..within as usize), offset);
+                let data = data.slice(..within as usize);
                 tx.write(ino, Some(offset), &data).map(drop)
             })
             .await
@@ -175,21 +168,16 @@ fn read_ahead(
     cached: &mut CachedInode,
     bytes: Range<u64>,
     limit: WindowLimit,
-    capacity: u64,
-) -> Option<(ReadAhead, CacheAs)> {
+) -> Option<ReadAhead> {
     if bytes == (0..cached.size) {
         return None;
     }
     let mut ahead = cached.data.cursors.advance(bytes, limit)?;
     let pages = &mut ahead.pages;
     pages.end = pages.end.min(cached.size.div_ceil(PAGE));
-    if pages.start >= pages.end
-        || !(cached.is_missing(pages.start) || cached.is_missing(pages.end - 1))
-    {
-        return None;
-    }
-    let is_streaming = cached.data.cursors.is_streaming(&bytes_of(pages.clone()), capacity);
-    Some((ahead, if is_streaming { CacheAs::Buffers } else { CacheAs::Pages }))
+    let is_needed = pages.start < pages.end
+        && (cached.is_missing(pages.start) || cached.is_missing(pages.end - 1));
+    is_needed.then_some(ahead)
 }
 
 impl Tx<'_> {
@@ -209,9 +197,9 @@ impl Tx<'_> {
         &mut self,
         ino: InodeNo,
         offset: Option<u64>,
-        data: &WriteData,
+        data: &Bytes,
     ) -> Result<u64, Stop> {
-        if data.bytes().len() as u64 >= PAGE {
+        if data.len() as u64 >= PAGE {
             self.state.mappable_pages.on_page(ino);
             self.register_io(ino)?;
         }
@@ -228,7 +216,7 @@ impl Tx<'_> {
         &mut self,
         ino: InodeNo,
         offset: Option<u64>,
-        data: &WriteData,
+        data: &Bytes,
     ) -> Result<u64, Stop> {
         self.prepare_change()?;
         self.hold(ino.lock(), Mode::Exclusive)?;
@@ -236,7 +224,7 @@ impl Tx<'_> {
         self.check_write(ino, offset)?;
         let size = self.state.cache[ino].size;
         let (is_append, offset) = (offset.is_none(), offset.unwrap_or(size));
-        let length = data.bytes().len() as u64;
+        let length = data.len() as u64;
         let end =
             offset.checked_add(length).filter(|end| *end <= MAX_SIZE).ok_or(Error::TooLarge)?;
         if length == 0 {
@@ -263,23 +251,7 @@ impl Tx<'_> {
         if end > size {
             state.cache.dirty_last_page(ino);
         }
-        let sequence = state.cache.next_sequence();
-        let mut at = offset;
-        while at < end {
-            let page = at / PAGE;
-            let from = (at % PAGE) as usize;
-            let take = (PAGE - at % PAGE).min(end - at);
-            let range = (at - offset) as usize..(at - offset + take) as usize;
-            let piece = &data.bytes()[range.clone()];
-            let old = state.cache[ino].data.get(page).map(|page| page.bytes.clone());
-            let bytes = match old {
-                Some(old) if from > 0 || piece.len() < old.len() => patch(&old, from, piece),
-                None if from > 0 => patch(&[], from, piece),
-                _ => data.page(range),
-            };
-            state.cache.put_dirty(ino, page, bytes, sequence);
-            at += take;
-        }
+        state.cache.change_runs(ino, |runs, change| runs.write(offset, data, change));
         if let Some(cached) = state.cache.inode_mut(ino) {
             cached.count_unallocated(offset / PAGE..end.div_ceil(PAGE));
             cached.size = cached.size.max(end);
@@ -298,21 +270,24 @@ impl Tx<'_> {
     /// dirty. In a sparse file, any page may be a hole. With snapshots, overwrites need space too.
     fn new_space(&self, ino: InodeNo, offset: u64, end: u64) -> u64 {
         let cached = &self.state.cache[ino];
-        let is_dirty = |page| cached.data.get(page).is_some_and(|page| page.dirty.is_some());
-        let is_sparse = cached.inode.blocks < cached.inode.size.div_ceil(PAGE) * (PAGE / 512);
-        let is_allocated = |page| !is_sparse && cached.on_disk(page);
-        let pages = offset / PAGE..end.div_ceil(PAGE);
+        let runs = &cached.data.runs;
+        let on_disk_end = cached.inode.size.div_ceil(PAGE);
+        let is_sparse = cached.inode.blocks < on_disk_end * (PAGE / 512);
         let space = |page: u64| match page {
-            _ if is_dirty(page) => 0,
+            _ if !cached.on_disk(page) => PAGE,
             // The block servers copy the whole block, unless the page before has caused that.
-            _ if self.state.credit.has_snapshots() && cached.on_disk(page) => {
-                let follows = page > offset / PAGE || page > 0 && is_dirty(page - 1);
+            _ if self.state.credit.has_snapshots() => {
+                let follows = page > offset / PAGE || page > 0 && runs.is_dirty(page - 1);
                 if follows { PAGE } else { BLOCK }
             }
-            _ if is_allocated(page) => 0,
-            _ => PAGE,
+            _ if is_sparse => PAGE,
+            _ => 0,
         };
-        pages.map(space).sum()
+        let space_of = |pages: Range<u64>| {
+            let middle = on_disk_end.clamp(pages.start, pages.end);
+            (pages.start..middle).map(space).sum::<u64>() + (pages.end - middle) * PAGE
+        };
+        runs.not_dirty_in(offset / PAGE..end.div_ceil(PAGE)).map(space_of).sum()
     }
 
     /// Updates the access time if it is older than the last change or than a day (`relatime`), and
@@ -350,7 +325,7 @@ impl Tx<'_> {
             let start = page * PAGE;
             let stop = (start + PAGE).min(cached.size);
             let covered = offset <= start && end >= stop;
-            if !covered && cached.data.get(page).is_none() && cached.on_disk(page) {
+            if !covered && cached.is_missing(page) {
                 return Err(Need::Data(ino, page, 1).into());
             }
         }

@@ -5,7 +5,6 @@ use bytes::Bytes;
 use lockservice::{Holder, Mode, SessionId, Span};
 
 use crate::{
-    cache::state::write_data::WriteData,
     error::Error,
     fs::Fs,
     layout::{geometry::InodeNo, span::inodes_in},
@@ -90,7 +89,7 @@ impl AppendTarget for Fs {
         tx.has_privileges(ino)
     }
 
-    fn write_at_end(&self, tx: &mut Tx<'_>, ino: InodeNo, data: &WriteData) -> Result<u64, Stop> {
+    fn write_at_end(&self, tx: &mut Tx<'_>, ino: InodeNo, data: &Bytes) -> Result<u64, Stop> {
         tx.write(ino, None, data)
     }
 }

@@ -4,15 +4,9 @@
 use std::ops::Range;
 
 use blockstore::PAGE;
-use lockservice::Mode;
 
 use crate::{
-    cache::{
-        load::CacheAs,
-        state::{entry::CachedInode, file_pages::bytes_of},
-    },
-    error::Error,
-    layout::geometry::InodeNo,
+    cache::state::file_pages::bytes_of, error::Error, layout::geometry::InodeNo,
     prefetch::Prefetcher,
 };
 
@@ -28,17 +22,12 @@ impl Prefetcher {
     ) -> Result<(), Error> {
         self.prefetch_small_files(ino);
         if !(1..=MAX_SMALL_READ_PAGES).contains(&(pages.end - pages.start)) {
-            let (bytes, capacity) = (bytes_of(pages.clone()), self.ctx.cache_capacity());
-            self.read_expected_run(ino, &bytes);
-            let is_streaming = |it: &CachedInode| it.data.cursors.is_streaming(&bytes, capacity);
-            let is_streaming = self.ctx.state.lock().cache.inode(ino).is_some_and(is_streaming);
-            let cache_as =
-                if is_streaming && !pages.is_empty() { CacheAs::Buffers } else { CacheAs::Pages };
-            return self.loader.load_data(ino, pages, cache_as).await;
+            self.read_expected_run(ino, &bytes_of(pages.clone()));
+            return self.loader.load_data(ino, pages).await;
         }
         self.read_around(ino, pages.start);
         let started = self.ctx.world.clock.now();
-        self.loader.load_data(ino, pages, CacheAs::Pages).await?;
+        self.loader.load_data(ino, pages).await?;
         let took = self.ctx.world.clock.now().since(started);
         self.ctx.state.lock().prefetch.random_reads.record_wait(ino, took);
         Ok(())
@@ -59,7 +48,7 @@ impl Prefetcher {
         if !pages.is_empty() {
             // An error recurs for the read that needs the data.
             self.ctx.world.spawn("read-ahead", async move {
-                let _ = this.loader.load_data(ino, pages, CacheAs::Buffers).await;
+                let _ = this.loader.load_data(ino, pages).await;
             });
         }
     }
@@ -76,16 +65,12 @@ impl Prefetcher {
             let (file, reads) = ((ino, cached.size), &mut state.prefetch.random_reads);
             let Some(region) = reads.record_miss(file, page, capacity, now) else { return };
             // Each cached page would split a request in two.
-            state.cache.update_pages(ino, |pages| pages.drop_consumed(bytes_of(region.clone())));
+            state.cache.update_pages(ino, |pages| pages.runs.drop_consumed(region.clone()));
             region
         };
-        // A write drops the whole buffer that holds its page.
-        let may_write = !self.ctx.config.read_only
-            && self.ctx.locks.held(ino.lock(), Mode::Exclusive).is_some();
-        let cache_as = if may_write { CacheAs::Pages } else { CacheAs::Buffers };
         self.ctx.world.spawn("read-around", async move {
             // An error recurs for the read that needs the data.
-            let _ = this.loader.load_data(ino, region.clone(), cache_as).await;
+            let _ = this.loader.load_data(ino, region.clone()).await;
             let ended = this.ctx.world.clock.now();
             this.ctx.state.lock().prefetch.random_reads.end_region(&region, now, ended);
         });

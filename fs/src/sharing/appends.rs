@@ -3,8 +3,9 @@
 mod forward;
 mod serve;
 
+use bytes::Bytes;
+
 use crate::{
-    cache::state::write_data::WriteData,
     layout::geometry::InodeNo,
     txn::{Stop, Tx},
 };
@@ -15,5 +16,5 @@ pub(crate) trait AppendTarget: Sync {
     fn has_privileges(&self, tx: &mut Tx<'_>, ino: InodeNo) -> Result<bool, Stop>;
 
     /// Writes `data` at the end of the file. Returns the offset.
-    fn write_at_end(&self, tx: &mut Tx<'_>, ino: InodeNo, data: &WriteData) -> Result<u64, Stop>;
+    fn write_at_end(&self, tx: &mut Tx<'_>, ino: InodeNo, data: &Bytes) -> Result<u64, Stop>;
 }

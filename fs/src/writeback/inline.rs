@@ -116,7 +116,7 @@ impl Writeback {
         // A crash between two records must not expose a part of an append or of a renamed file.
         let may_split = !cached.has_appends && !state.journal.waits_for(ino);
         let fits = cached.data.dirty_bytes() <= limit
-            && (may_split || cached.data.dirty_pages().nth(MAX_RECORD_PAGES).is_none())
+            && (may_split || cached.data.runs.dirty_page_lengths().nth(MAX_RECORD_PAGES).is_none())
             && map_entries(&cached.inode).is_none_or(|entries| entries <= MAX_MAP_ENTRIES)
             && can_be_inline(cached)
             && stale_pages(cached).is_some();
@@ -191,7 +191,7 @@ impl Writeback {
 
 fn can_be_inline(cached: &CachedInode) -> bool {
     // A space segment has only two extents of 1 TiB, and one attempt uses one segment.
-    cached.error.is_none() && cached.data.next_dirty((1 << 40) / PAGE).is_none()
+    cached.error.is_none() && cached.data.runs.next_dirty((1 << 40) / PAGE).is_none()
 }
 
 /// Whether `ino` has at most `limit` dirty bytes, and needs no discard.
@@ -210,7 +210,7 @@ fn stale_pages(cached: &CachedInode) -> Option<Vec<(u64, Offset)>> {
         return Some(Vec::new());
     }
     let added = cached.inode.size.div_ceil(PAGE)..cached.size.div_ceil(PAGE);
-    let holes = added.filter(|page| cached.data.next_dirty(*page) != Some(*page));
+    let holes = cached.data.runs.not_dirty_in(added).flatten();
     let holes: Vec<u64> = holes.take(MAX_ZEROED_PAGES + 1).collect();
     let with_address = |page: &u64| Some((*page, address(&cached.inode, *page)?));
     (holes.len() <= MAX_ZEROED_PAGES).then(|| holes.iter().filter_map(with_address).collect())
@@ -233,14 +233,14 @@ impl Tx<'_> {
         if cached.busy {
             return Ok(Attempt::Busy);
         }
-        let pages = cached.data.dirty_pages().take(MAX_RECORD_PAGES);
-        let bytes = pages.map(|(_, bytes, _)| bytes.len() as u64 + PAGE_OVERHEAD).sum::<u64>()
+        let lengths = cached.data.runs.dirty_page_lengths().take(MAX_RECORD_PAGES);
+        let bytes = lengths.map(|length| length + PAGE_OVERHEAD).sum::<u64>()
             + stale.len() as u64 * PAGE_OVERHEAD;
         if self.state.journal.uncommitted_bytes() + bytes > MAX_UNCOMMITTED_BYTES {
             return Ok(Attempt::RecordFull);
         }
         let mut pool = ExtentPool::new(journal, Vec::new());
-        let Some(mut plan) = self.plan_pages(ino, MAX_RECORD_PAGES, &mut pool)? else {
+        let Some(mut plan) = self.plan_pages(ino, MAX_RECORD_PAGES as u64, &mut pool)? else {
             return Ok(Attempt::Done);
         };
         // Pages of zeros replace the discards, so the rest of the extents may stay stale.
@@ -252,8 +252,14 @@ impl Tx<'_> {
         for (_, at) in stale.into_iter().filter(|(page, _)| page * PAGE < plan.size) {
             self.state.journal.put_inline(at, ino.lock(), Bytes::new());
         }
-        for page in &plan.pages {
-            self.state.journal.put_inline(page.at, ino.lock(), page.bytes.clone());
+        for planned in &plan.runs {
+            for (page, bytes) in (0..).zip(planned.run.copy_pages()) {
+                self.state.journal.put_inline(
+                    Offset(planned.at.0 + page * PAGE),
+                    ino.lock(),
+                    bytes,
+                );
+            }
         }
         self.mark_clean(&plan);
         self.effects.push(Effect::Inlined(ino));

@@ -30,9 +30,9 @@ impl Writeback {
 
     /// Waits until the list on the disk covers the writes of `plans`.
     pub(super) async fn announce_writes(&self, plans: &[Plan]) -> Result<(), Error> {
-        let pages = plans.iter().flat_map(|plan| &plan.pages);
+        let runs = plans.iter().flat_map(|plan| &plan.runs);
         let mut parts: Vec<(Extent, Range<u64>)> =
-            pages.map(|page| (page.extent, part_around(page.extent, page.at))).collect();
+            runs.map(|run| (run.extent, part_around(run.extent, run.at))).collect();
         parts.dedup();
         {
             let state = &mut *self.ctx.state.lock();

@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 
 use crate::{
     cache::state::{INODE_COST, entry::CachedInode},
-    disk::{WhenFull, coalesce::coalesce_pages},
+    disk::{WhenFull, coalesce::coalesce_runs},
     error::Error,
     layout::geometry::{Extent, InodeNo},
     state::State,
@@ -162,18 +162,17 @@ impl Writeback {
                 .map(|(at, length)| self.ctx.retry_io(move || self.ctx.disk.discard(*at, *length))),
         )
         .await?;
-        let mut pages: Vec<(Offset, Bytes)> = plans
-            .iter()
-            .flat_map(|plan| plan.pages.iter().map(|page| (page.at, page.bytes.clone())))
-            .collect();
-        pages.sort_unstable_by_key(|(at, _)| *at);
+        let planned = plans.iter().flat_map(|plan| &plan.runs);
+        let mut runs: Vec<(Offset, Bytes)> =
+            planned.map(|it| (it.at, it.run.bytes.clone())).collect();
+        runs.sort_unstable_by_key(|(at, _)| *at);
         let new_extents: BTreeMap<Offset, u64> = plans
             .iter()
             .flat_map(Plan::new_extents)
             .map(|extent| (extent.address(), extent.bytes()))
             .collect();
-        let writes = coalesce_pages(&pages, &new_extents);
-        let bytes: u64 = pages.iter().map(|(_, bytes)| bytes.len() as u64).sum();
+        let writes = coalesce_runs(&runs, &new_extents);
+        let bytes: u64 = runs.iter().map(|(_, bytes)| bytes.len() as u64).sum();
         let cost = bytes + plans.len() as u64 * INODE_COST;
         self.write_durably(&writes, cost, !discards.is_empty()).await
     }

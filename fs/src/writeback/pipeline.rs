@@ -2,7 +2,7 @@
 //! written. Servers acknowledge writes from memory, so only a flush shows real progress; each one
 //! is reported to the throttle, which admits writers.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use blockstore::{CHUNK, Durability};
 use futures_util::{TryStreamExt, future::try_join, stream};
@@ -13,7 +13,10 @@ use crate::{
     context::Context,
     disk::{MAX_CONCURRENT_WRITES, coalesce::DiskWrite},
     error::Error,
-    writeback::{Writeback, state::throttle::RELIABLE_SAMPLE},
+    writeback::{
+        Writeback,
+        state::throttle::{MAX_WINDOW_PER_CHUNK, RELIABLE_SAMPLE},
+    },
 };
 
 /// The most chunks that are written at once. Each is on one chain of servers.
@@ -119,10 +122,15 @@ impl Writeback {
         let first = writes.iter().take(MAX_CONCURRENT_CHUNKS);
         let chunks = first.map(|(at, _)| at.0 / CHUNK).collect::<BTreeSet<_>>().len().max(1);
         let size = self.ctx.state.lock().throttle.window(chunks as u64);
-        let mut count = 0;
-        let mut taken = 0;
-        while count < writes.len() && taken < size {
-            taken += length(writes[count]);
+        let (mut count, mut taken, mut by_chunk) = (0, 0, BTreeMap::<u64, u64>::new());
+        while let Some(write) = writes.get(count).filter(|_| taken < size) {
+            // The other chunks may have ended, and left their shares to this one.
+            let in_chunk = by_chunk.entry(write.0.0 / CHUNK).or_default();
+            if *in_chunk >= MAX_WINDOW_PER_CHUNK {
+                break;
+            }
+            *in_chunk += length(write);
+            taken += length(write);
             count += 1;
         }
         let (window, rest) = writes.split_at(count);

@@ -4,11 +4,11 @@
 use std::ops::Range;
 
 use blockstore::{Offset, PAGE};
-use bytes::Bytes;
 
 use crate::{
     bug::{self, Bug},
-    cache::state::allocation::Edit,
+    cache::state::{allocation::Edit, runs::DirtyRun},
+    disk::MAX_WRITE_BYTES,
     error::Error,
     layout::{
         geometry::{Extent, InodeNo, extent_class, first_class, locate},
@@ -18,16 +18,22 @@ use crate::{
     writeback::extent_pool::{ExtentPool, Reservation},
 };
 
-/// A dirty page and its destination.
-pub(super) struct PlannedPage {
-    /// The page number in the file.
-    number: u64,
+/// Written data is dropped if the file has meanwhile grown by the cache size divided by this value.
+const STREAM_SHARE: u64 = 16;
+
+/// Dirty pages and their destination, which lies within one extent and one disk request.
+pub(super) struct PlannedRun {
+    pub run: DirtyRun,
     pub at: Offset,
     /// The extent that contains `at`.
     pub extent: Extent,
-    pub bytes: Bytes,
-    /// The write that produced `bytes`. The page stays dirty if a later write has changed it.
-    sequence: u64,
+}
+
+impl PlannedRun {
+    /// The bytes that the run takes on the disk.
+    pub(super) fn length(&self) -> u64 {
+        self.run.pages().count() as u64 * PAGE
+    }
 }
 
 /// What a write-back writes for one file.
@@ -40,10 +46,10 @@ pub(super) struct Plan {
     first_class: u8,
     /// The extents reserved for the file, each with its index in the inode.
     reserved: Vec<(usize, Extent)>,
-    pub pages: Vec<PlannedPage>,
+    pub runs: Vec<PlannedRun>,
     /// Disk ranges past the old end that must read as zeros before the file grows over them.
     pub(super) discards: Vec<(Offset, u64)>,
-    /// The numbers of `pages`, as ascending ranges.
+    /// The pages of `runs`, as ascending ranges.
     ranges: Vec<Range<u64>>,
     /// The number of pages that fill holes or lie past the old end.
     new_pages: u64,
@@ -84,32 +90,32 @@ impl Tx<'_> {
         ino: InodeNo,
         pool: &mut ExtentPool<'_>,
     ) -> Result<Option<Plan>, Stop> {
-        self.plan_pages(ino, usize::MAX, pool)
+        self.plan_pages(ino, u64::MAX, pool)
     }
 
     /// As [`Tx::plan`], for the first `max_pages` dirty pages.
     pub(super) fn plan_pages(
         &mut self,
         ino: InodeNo,
-        max_pages: usize,
+        max_pages: u64,
         pool: &mut ExtentPool<'_>,
     ) -> Result<Option<Plan>, Stop> {
-        let Some(cached) = self.state.cache.inode(ino) else { return Ok(None) };
+        let Some(cached) = self.state.cache.inode_mut(ino) else { return Ok(None) };
         if !cached.needs_write_back() || cached.inode.is_free() {
             return Ok(None);
         }
         let existing: Vec<(usize, Extent)> = cached.inode.extents().collect();
-        let dirty: Vec<(u64, Bytes, u64)> = cached
-            .data
-            .dirty_pages()
-            .take(max_pages)
-            .map(|(number, bytes, sequence)| (number, bytes.clone(), sequence))
-            .collect();
-        let end = dirty.last().map_or(0, |(number, ..)| number + 1);
-        let is_partial = cached.data.next_dirty(end).is_some();
+        let dirty = cached.data.runs.seal_dirty(max_pages);
+        let mut ranges: Vec<Range<u64>> = dirty.iter().map(DirtyRun::pages).collect();
+        ranges.dedup_by(|next, last| {
+            let is_adjacent = last.end == next.start;
+            last.end = if is_adjacent { next.end } else { last.end };
+            is_adjacent
+        });
+        let end = ranges.last().map_or(0, |last| last.end);
+        let is_partial = cached.data.runs.next_dirty(end).is_some();
         let (size, new_pages) = if is_partial {
-            let new = dirty.iter().filter(|(number, ..)| cached.data.is_unallocated(*number));
-            (cached.inode.size.max(end * PAGE), new.count() as u64)
+            (cached.inode.size.max(end * PAGE), cached.data.unallocated_in(&(0..end)))
         } else {
             (cached.size, cached.data.unallocated())
         };
@@ -123,9 +129,9 @@ impl Tx<'_> {
                 cached.inode.first_class
             },
             reserved: Vec::new(),
-            pages: Vec::with_capacity(dirty.len()),
+            runs: Vec::with_capacity(dirty.len()),
             discards: cached.stale_ranges(),
-            ranges: ranges_of(dirty.iter().map(|(number, ..)| *number)),
+            ranges,
             new_pages,
             edits_map: false,
             new_bitmaps: Vec::new(),
@@ -138,24 +144,37 @@ impl Tx<'_> {
         {
             self.inode_mut(ino)?;
         }
-        for (number, bytes, sequence) in dirty {
-            let position = locate(plan.first_class, number * PAGE).ok_or(Error::TooLarge)?;
-            let found =
-                existing.iter().chain(&plan.reserved).find(|(index, _)| *index == position.index);
-            let extent = match found {
-                Some((_, extent)) => *extent,
-                None => {
-                    let Reservation { extent, has_new_bitmap } = self
-                        .reserve_from_pool(pool, extent_class(plan.first_class, position.index))?;
-                    plan.new_bitmaps.extend(has_new_bitmap.then(|| extent.map()));
-                    plan.reserved.push((position.index, extent));
-                    extent
-                }
-            };
-            let at = Offset(extent.address().0 + position.at);
-            plan.pages.push(PlannedPage { number, at, extent, bytes, sequence });
+        for run in dirty {
+            let mut rest = Some(run);
+            while let Some(mut run) = rest {
+                let position = locate(plan.first_class, run.first * PAGE).ok_or(Error::TooLarge)?;
+                let extent = self.extent_for(&mut plan, &existing, position.index, pool)?;
+                let at = Offset(extent.address().0 + position.at);
+                let room =
+                    (extent.bytes() - position.at).min(MAX_WRITE_BYTES - at.0 % MAX_WRITE_BYTES);
+                rest = run.split_off(room / PAGE);
+                plan.runs.push(PlannedRun { run, at, extent });
+            }
         }
         Ok(Some(plan))
+    }
+
+    /// The file's extent `index`: an `existing` one, or one that is reserved for `plan`.
+    fn extent_for(
+        &mut self,
+        plan: &mut Plan,
+        existing: &[(usize, Extent)],
+        index: usize,
+        pool: &mut ExtentPool<'_>,
+    ) -> Result<Extent, Stop> {
+        if let Some((_, extent)) = existing.iter().chain(&plan.reserved).find(|it| it.0 == index) {
+            return Ok(*extent);
+        }
+        let Reservation { extent, has_new_bitmap } =
+            self.reserve_from_pool(pool, extent_class(plan.first_class, index))?;
+        plan.new_bitmaps.extend(has_new_bitmap.then(|| extent.map()));
+        plan.reserved.push((index, extent));
+        Ok(extent)
     }
 
     /// Records in the inodes, the bitmaps and the cache that the data of `plans` is durable.
@@ -206,26 +225,22 @@ impl Tx<'_> {
     pub(super) fn mark_clean(&mut self, plan: &Plan) {
         self.state.journal_receipts(plan.ino, |offset| offset < plan.size);
         let credit = &mut self.state.credit;
-        let pages = if credit.has_snapshots() { plan.pages.len() as u64 } else { plan.new_pages };
-        credit.record_spent(pages * PAGE);
+        credit.record_spent(match credit.has_snapshots() {
+            true => plan.runs.iter().map(PlannedRun::length).sum(),
+            false => plan.new_pages * PAGE,
+        });
         let Some(cached) = self.state.cache.inode_mut(plan.ino) else { return };
         if !plan.discards.is_empty() {
             cached.stale_past_eof = false;
         }
+        // The writer's next data needs these buffers, or else would displace the rest of the cache.
+        let is_far_behind =
+            cached.size.saturating_sub(plan.size) >= self.ctx.cache_capacity() / STREAM_SHARE;
         self.state.cache.update_pages(plan.ino, |pages| {
-            plan.pages.iter().map(|page| pages.mark_written(page.number, page.sequence)).sum()
+            plan.runs.iter().for_each(|planned| pages.mark_written(&planned.run));
+            if is_far_behind {
+                plan.ranges.iter().for_each(|range| pages.runs.drop_consumed(range.clone()));
+            }
         });
     }
-}
-
-/// Joins ascending page numbers into ranges.
-fn ranges_of(pages: impl Iterator<Item = u64>) -> Vec<Range<u64>> {
-    let mut ranges: Vec<Range<u64>> = Vec::new();
-    for page in pages {
-        match ranges.last_mut() {
-            Some(last) if last.end == page => last.end += 1,
-            _ => ranges.push(page..page + 1),
-        }
-    }
-    ranges
 }

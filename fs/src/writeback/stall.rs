@@ -9,7 +9,7 @@ use std::{
     sync::atomic::{AtomicBool, Ordering},
 };
 
-use blockstore::{Offset, PAGE};
+use blockstore::Offset;
 use futures_util::future::{Either, select};
 
 use crate::{
@@ -65,9 +65,9 @@ impl Writeback {
     ) -> Result<Outcome, Error> {
         let discards: Vec<(Offset, u64)> =
             plans.iter().flat_map(|plan| plan.discards.iter().copied()).collect();
-        let pages = plans.iter().flat_map(|plan| &plan.pages).map(|page| (page.at, PAGE));
-        let ranges: Vec<(Offset, u64)> = pages.chain(discards.iter().copied()).collect();
-        let bytes = (ranges.len() - discards.len()) as u64 * PAGE;
+        let runs = plans.iter().flat_map(|plan| &plan.runs).map(|run| (run.at, run.length()));
+        let bytes = runs.clone().map(|(_, length)| length).sum();
+        let ranges: Vec<(Offset, u64)> = runs.chain(discards.iter().copied()).collect();
         // Only this task uses the flags.
         let (has_begun, is_detached) = (AtomicBool::new(false), AtomicBool::new(false));
         let mut write = pin!(async {

@@ -2,7 +2,6 @@
 //! on the disk.
 
 use blockstore::{BLOCK, Offset, PAGE};
-use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 
 use super::{DataRead, Loader, Loading, MAX_CONCURRENT_LOADS, MAX_READ_BYTES, Ticket, plan_reads};
@@ -52,7 +51,7 @@ impl Loader {
             let Some(pages) = cached.map(|cached| 0..cached.size.div_ceil(PAGE)) else { continue };
             self.load_inline(&mut state, ino, pages.clone());
             let cached = &state.cache[ino];
-            let missing = pages.filter(|page| cached.is_missing(*page));
+            let missing = cached.missing_in(pages);
             let disk_epoch = cached.disk_epoch;
             for read in plan_reads(&cached.inode, missing, |at| state.cache.is_loading(at)) {
                 let loading = self.begin_load(&mut state, read.at, read.count * PAGE);
@@ -68,21 +67,8 @@ impl Loader {
         let Ok(bytes) = self.ctx.disk.read(Offset(start), last.end() - start).await else { return };
         for part in &run {
             let own = bytes.slice((part.read.at.0 - start) as usize..(part.end() - start) as usize);
-            self.cache_part(part, ticket, &own);
+            self.cache_data(part.ino, ticket, part.disk_epoch, part.read.first, own);
         }
-    }
-
-    /// Copies all but the last page, which may end early, into one buffer. That costs less than
-    /// single pages, and does not keep the other files' bytes in memory.
-    fn cache_part(&self, part: &Part<'_>, ticket: &Ticket, bytes: &Bytes) {
-        let Part { ino, disk_epoch, read: DataRead { first, count, at }, .. } = *part;
-        let front = DataRead { first, count: count - 1, at };
-        let copy = Bytes::copy_from_slice(&bytes[..(front.count * PAGE) as usize]);
-        let is_cached = count > 1 && self.cache_buffer(ino, ticket, disk_epoch, &front, &copy);
-        let done = if is_cached { front.count } else { 0 };
-        let rest =
-            DataRead { first: first + done, count: count - done, at: Offset(at.0 + done * PAGE) };
-        self.cache_pages(ino, ticket, disk_epoch, &rest, &bytes.slice((done * PAGE) as usize..));
     }
 }
 

@@ -108,7 +108,12 @@ impl CachedInode {
 
     /// Whether `page` must be loaded before it can be read.
     pub(crate) fn is_missing(&self, page: u64) -> bool {
-        !self.data.has(page) && self.on_disk(page)
+        !self.data.runs.has(page) && self.on_disk(page)
+    }
+
+    /// Those of `pages` that must be loaded before they can be read.
+    pub(crate) fn missing_in(&self, pages: Range<u64>) -> impl Iterator<Item = u64> {
+        self.data.runs.absent_in(pages).flatten().filter(|page| self.on_disk(*page))
     }
 
     /// Whether the file has dirty pages, or a size that its inode does not record yet.
@@ -121,8 +126,8 @@ impl CachedInode {
     pub(crate) fn stale_ranges(&self) -> Vec<(Offset, u64)> {
         let grows = self.stale_past_eof && self.size > self.inode.size;
         let old_end = self.inode.size.next_multiple_of(PAGE);
-        let is_dirty = |page| self.data.get(page).is_some_and(|page| page.dirty.is_some());
-        if !grows || (old_end / PAGE..self.size.div_ceil(PAGE)).all(is_dirty) {
+        let added = old_end / PAGE..self.size.div_ceil(PAGE);
+        if !grows || self.data.runs.not_dirty_in(added).next().is_none() {
             return Vec::new();
         }
         disk_ranges(&self.inode, old_end, u64::MAX)

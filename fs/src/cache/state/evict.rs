@@ -1,17 +1,20 @@
 //! Evicts clean entries with the CLOCK algorithm. Each call does a bounded amount of work, because
 //! it runs under the mutex.
 //!
-//! Pages and stream buffers share one clock. Inodes have their own, in the order of their numbers,
+//! Metadata pages and the buffers of file data share one clock. Inodes have their own, in the order of their numbers,
 //! which [packs](super::packed) them once their entries take an eighth of the cache. Packed inodes
 //! are evicted only while they take more than a quarter, or most of what dirty data leaves, so a
 //! stream does not displace them.
 
 use std::collections::VecDeque;
 
-use blockstore::{Offset, PAGE};
+use blockstore::Offset;
 
 use crate::{
-    cache::state::{Cache, INODE_COST, file_pages},
+    cache::state::{
+        Cache, INODE_COST,
+        runs::{self, BufferKey},
+    },
     layout::geometry::InodeNo,
 };
 
@@ -34,10 +37,8 @@ const MIN_UNPACKED_INODES: u64 = 4096;
 pub(super) enum Key {
     /// A metadata page, and the sequence number of its insertion.
     Page(Offset, u64),
-    /// A file page: the file, the page number, and the sequence number of its insertion.
-    Data(InodeNo, u64, u64),
-    /// A stream buffer, identified in the same way by its first page.
-    Buffer(InodeNo, u64, u64),
+    /// A buffer of file data.
+    Data(InodeNo, BufferKey),
 }
 
 /// The keys of all pages and buffers, in the order in which eviction visits them.
@@ -112,8 +113,10 @@ impl Cache {
         let Some(key) = self.clock.keys.pop_front() else { return };
         let is_kept = match key {
             Key::Page(at, key) => self.visit_page(at, key),
-            Key::Data(ino, page, key) => self.visit_file_page(ino, page, key),
-            Key::Buffer(ino, first, key) => self.visit_buffer(ino, first, key),
+            Key::Data(ino, buffer) => {
+                self.update_pages(ino, |pages| pages.runs.visit_for_eviction(buffer));
+                self.has_entry(key)
+            }
         };
         if is_kept {
             self.clock.push(key);
@@ -124,7 +127,7 @@ impl Cache {
     /// more keys to visit.
     pub(crate) fn sweep_clock(&mut self) -> bool {
         if self.clock.sweep_remaining == 0 {
-            let most_entries = (self.bytes / file_pages::OVERHEAD) as usize;
+            let most_entries = (self.bytes / runs::OVERHEAD) as usize;
             let expected = most_entries.min(2 * self.clock.len_after_sweep);
             if self.clock.keys.len() <= expected + SWEEP_SLACK {
                 return false;
@@ -148,18 +151,11 @@ impl Cache {
     fn has_entry(&self, key: Key) -> bool {
         match key {
             Key::Page(at, key) => self.page(at).is_some_and(|page| page.key == key),
-            Key::Data(ino, page, key) => {
-                let found = self.inode(ino).and_then(|cached| cached.data.get(page));
-                found.is_some_and(|page| page.key == key)
-            }
-            Key::Buffer(ino, first, key) => {
-                self.inode(ino).is_some_and(|cached| cached.data.buffers().has(first * PAGE, key))
-            }
+            Key::Data(ino, key) => self.inode(ino).is_some_and(|it| it.data.runs.has_buffer(key)),
         }
     }
 
-    /// Evicts the page if it is clean and not referenced. Like the next two functions, this returns
-    /// whether the entry is still cached.
+    /// Evicts the page if it is clean and not referenced. Returns whether it is still cached.
     fn visit_page(&mut self, at: Offset, key: u64) -> bool {
         let Some(page) = self.pages.get_mut(&at).filter(|page| page.key == key) else {
             return false;
@@ -168,27 +164,6 @@ impl Cache {
             return true;
         }
         self.remove_page(at);
-        false
-    }
-
-    fn visit_buffer(&mut self, ino: InodeNo, first: u64, key: u64) -> bool {
-        let Some(cached) = self.inodes.get_mut(&ino) else { return false };
-        let delta = cached.data.evict_buffer(first, key);
-        let is_kept = cached.data.buffers().has(first * PAGE, key);
-        self.account(delta);
-        is_kept
-    }
-
-    fn visit_file_page(&mut self, ino: InodeNo, page: u64, key: u64) -> bool {
-        let Some(cached) = self.inodes.get_mut(&ino) else { return false };
-        let Some(found) = cached.data.get_mut(page).filter(|found| found.key == key) else {
-            return false;
-        };
-        if std::mem::take(&mut found.referenced) {
-            return true;
-        }
-        let Some(delta) = cached.data.evict(page) else { return true };
-        self.account(delta);
         false
     }
 }

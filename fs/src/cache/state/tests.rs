@@ -84,7 +84,7 @@ fn stream_does_not_displace_packed_inodes() {
     let stream = InodeNo(count);
     cache.insert_inode(stream, file(count, 1), false);
     for page in 0..4096 {
-        cache.put_loaded(stream, page, bytes::Bytes::from_static(&crate::disk::ZEROS));
+        cache.put_loaded(stream, page, bytes::Bytes::from_static(&crate::disk::ZEROS), PAGE);
         cache.evict(capacity, 0);
     }
     assert!(cache.bytes() <= capacity + capacity / 16);

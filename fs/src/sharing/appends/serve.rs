@@ -5,7 +5,6 @@ use lockservice::SessionId;
 
 use crate::{
     bug::{self, Bug},
-    cache::state::write_data::WriteData,
     error::Error,
     layout::{
         geometry::{InodeNo, MAX_JOURNAL_SLOTS, receipt_address},
@@ -87,8 +86,7 @@ impl Sharing {
             {
                 return Ok(Err(Outcome::Refused));
             }
-            let data = WriteData::new(request.record.clone(), tx.state.cache[ino].size);
-            let offset = target.write_at_end(tx, ino, &data)?;
+            let offset = target.write_at_end(tx, ino, &request.record)?;
             let at = receipt_address(own_slot, slot);
             tx.state.served_appends.on_applied(slot, ino, at, Receipt { id, offset });
             Ok(Ok(offset))

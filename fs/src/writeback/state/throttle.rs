@@ -23,7 +23,7 @@ const LINK_BACKLOG: Duration = Duration::from_secs(2);
 /// The limit on the slowest links. One write of a program fits twice.
 const MIN_LINK_LIMIT: u64 = 2 << 20;
 /// The most bytes of one chunk in a window. A block server commits this much at a time.
-const MAX_WINDOW_PER_CHUNK: u64 = 32 << 20;
+pub(crate) const MAX_WINDOW_PER_CHUNK: u64 = 32 << 20;
 /// The bytes that small files may add beyond the limit, between two admissions of waiting writers.
 const SMALL_WRITE_CREDIT: u64 = 2 << 20;
 
