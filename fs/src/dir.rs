@@ -22,6 +22,8 @@ use crate::{
 
 /// The maximum depth of a directory's tree.
 const MAX_DEPTH: u8 = 28;
+/// Nearly all leaves are on this many of the deepest levels.
+const LEAF_LEVELS: usize = 2;
 
 /// An entry as stored in a directory.
 pub(crate) struct Listed {
@@ -67,6 +69,20 @@ impl Tx<'_> {
         Err(Error::Damaged(format!("directory {dir}: split page has no child")).into())
     }
 
+    /// Adds to a missing page on the way to `hash` the pages that may follow it.
+    fn with_deeper_levels(&self, dir: InodeNo, hash: NameHash, stop: Stop) -> Stop {
+        let (Stop::Need(Need::Page(at, lock, _)), Some(cached)) =
+            (&stop, self.state.cache.inode(dir))
+        else {
+            return stop;
+        };
+        let on_path =
+            |depth| Some(page_at(cached.inode.extent(usize::from(depth))?, hash.prefix(depth)));
+        let path: Vec<Offset> =
+            (0..=MAX_DEPTH).map_while(on_path).skip_while(|page| page != at).collect();
+        if path.len() > LEAF_LEVELS { Need::Path(path, *lock).into() } else { stop }
+    }
+
     /// Looks up `name` in `dir`.
     pub(crate) fn find(
         &mut self,
@@ -78,7 +94,8 @@ impl Tx<'_> {
         if self.live(dir)?.file_type() != Some(FileType::Directory) {
             return Err(Error::NotDirectory.into());
         }
-        let Some((_, at)) = self.leaf(dir, hash)? else { return Ok(None) };
+        let leaf = self.leaf(dir, hash).map_err(|stop| self.with_deeper_levels(dir, hash, stop))?;
+        let Some((_, at)) = leaf else { return Ok(None) };
         let found = self.directory(at, dir.lock())?.find(hash, name);
         let found = found.map(|entry| (entry.inode, entry.kind));
         self.last_found = found.map(|(ino, _)| Found { dir, hash, ino });
@@ -120,6 +137,7 @@ impl Tx<'_> {
             at = page_at(extent, prefix);
         }
         self.inode_mut(dir)?.size += 1;
+        self.state.changed_directories.add(dir);
         self.state.lent.newest_entry = Some((dir, hash));
         Ok(())
     }
@@ -151,6 +169,7 @@ impl Tx<'_> {
         }
         let inode = self.inode_mut(dir)?;
         inode.size = inode.size.saturating_sub(1);
+        self.state.changed_directories.add(dir);
         Ok(())
     }
 

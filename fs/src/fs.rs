@@ -120,6 +120,7 @@ impl Fs {
         let needs = NeedProvider {
             ctx: Arc::clone(&ctx),
             segments: Arc::clone(&segments),
+            loader: Arc::clone(&loader),
             prefetcher: Arc::clone(&prefetcher),
             journal: Arc::clone(&journal),
             writeback: Arc::clone(&writeback),

@@ -10,6 +10,7 @@ use world::Time;
 
 use crate::{
     barrier::Barrier,
+    cache::load::Loader,
     context::{Context, outage::LOCK_HOLDER},
     error::Error,
     journal::JournalWriter,
@@ -36,6 +37,7 @@ const PIN_ALL_AFTER: u32 = 2;
 pub(crate) struct NeedProvider {
     pub ctx: Arc<Context>,
     pub segments: Arc<SegmentAllocator>,
+    pub loader: Arc<Loader>,
     pub prefetcher: Arc<Prefetcher>,
     pub journal: Arc<JournalWriter>,
     pub writeback: Arc<Writeback>,
@@ -82,6 +84,9 @@ impl NeedProvider {
             Need::Page(at, lock, kind) => {
                 let load = self.prefetcher.load_page_with_prefetch(at, lock, kind, access);
                 ctx.with_deadline(deadline, DISK, load).await
+            }
+            Need::Path(pages, lock) => {
+                ctx.with_deadline(deadline, DISK, self.loader.load_path(&pages, lock, access)).await
             }
             Need::Data(ino, first, count) => {
                 let load = self.prefetcher.load_data_with_prefetch(ino, first..first + count);

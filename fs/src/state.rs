@@ -40,6 +40,7 @@ use crate::{
     reclaim::state::ReclaimQueue,
     sharing::state::{
         appends::{forwarded::ForwardedAppends, served::ServedAppends},
+        changed_directories::ChangedDirectories,
         loans::{borrowed::Borrowed, hints::Hints, lent::Lent},
         scans::ScanDetector,
         turns::Turns,
@@ -92,6 +93,7 @@ pub(crate) struct State {
     pub lent: Lent,
     pub borrowed: Borrowed,
     pub loan_hints: Hints,
+    pub changed_directories: ChangedDirectories,
     pub served_appends: ServedAppends,
     pub forwarded_appends: ForwardedAppends,
     pub turns: Turns,
@@ -128,6 +130,7 @@ impl State {
             lent: Lent::default(),
             borrowed: Borrowed::default(),
             loan_hints: Hints::default(),
+            changed_directories: ChangedDirectories::default(),
             served_appends: ServedAppends::default(),
             forwarded_appends: ForwardedAppends::default(),
             turns: Turns::default(),

@@ -5,6 +5,7 @@
 //! drops its result still succeeds: the transaction's next attempt misses again.
 
 mod allocation;
+mod path;
 mod small_files;
 
 use std::{collections::BTreeSet, ops::Range, sync::Arc};

@@ -179,7 +179,7 @@ fn cause_of(need: &Need) -> (Cause, Option<InodeNo>) {
         Need::Loan(ino, ..) | Need::LoanEnded(ino) | Need::Recall(ino) => (Cause::Lock, Some(*ino)),
         Need::Barrier => (Cause::Lock, None),
         Need::IoResumed(_) => (Cause::Kernel, None),
-        Need::Inode(_) | Need::Page(..) | Need::Data(..) => (Cause::Read, None),
+        Need::Inode(_) | Need::Page(..) | Need::Path(..) | Need::Data(..) => (Cause::Read, None),
         Need::Idle(_) | Need::WrittenBack(_) | Need::Admission => (Cause::WriteBack, None),
         Need::MetadataMemory | Need::Commit | Need::Journal => (Cause::Journal, None),
         Need::QuotaUsage(_) | Need::QuotaReclaim => (Cause::Space, None),

@@ -35,6 +35,8 @@ pub(crate) enum Need {
     Inode(InodeNo),
     /// A cached metadata page: its address, its lock and its kind.
     Page(Offset, Name, PageKind),
+    /// The cached pages of a directory from the first address down to a leaf, and the directory's lock.
+    Path(Vec<Offset>, Name),
     /// Cached file pages: the first page and the count.
     Data(InodeNo, u64, u64),
     /// The end of the I/O that makes this inode busy.

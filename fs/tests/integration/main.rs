@@ -13,6 +13,7 @@ mod coherence;
 mod common;
 mod conditional;
 mod diff;
+mod directory_turns;
 mod disk_full;
 mod durability;
 mod failures;

@@ -35,12 +35,15 @@ const REQUEST_TIMEOUT: Duration = Duration::from_millis(200);
 const MAX_ATTEMPTS: u32 = 6;
 const RETRY_PAUSE: Duration = Duration::from_micros(500);
 
-/// The result of one request for a loan.
-enum Answer {
+/// The result of a request for a loan.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Answer {
     Lent,
     /// A writer is about to get the lock, or to change the inode.
     NotYet,
     Refused,
+    /// No mount holds the lock exclusively, or that mount has not replied.
+    NoHolder,
 }
 
 /// Keeps a request registered until it is dropped.
@@ -53,17 +56,15 @@ impl Drop for InFlight<'_> {
 }
 
 impl Sharing {
-    /// Asks the holder of an inode for a loan. Returns whether it gave one, or `None` if this mount
-    /// has asked too often.
-    pub(crate) async fn borrow(&self, ino: InodeNo, want: Want) -> Option<bool> {
+    /// Asks the holder of an inode for a loan. Returns `None` if this mount has asked too often.
+    pub(crate) async fn borrow(&self, ino: InodeNo, want: Want) -> Option<Answer> {
         for _ in 0..MAX_ATTEMPTS {
             match self.request_loan(ino, want).await? {
-                Answer::Lent => return Some(true),
-                Answer::Refused => break,
                 Answer::NotYet => self.ctx.world.clock.sleep(RETRY_PAUSE).await,
+                answer => return Some(answer),
             }
         }
-        Some(false)
+        Some(Answer::NotYet)
     }
 
     #[world::internal::compile_once]
@@ -92,7 +93,7 @@ impl Sharing {
             return Some(if hint == Some(Hint::WriterComing) {
                 Answer::NotYet
             } else {
-                Answer::Refused
+                Answer::NoHolder
             });
         };
         if is_in_use {

@@ -1,12 +1,13 @@
 //! The waits of an operation for loans and recalls.
 
+use lockservice::Mode;
 use world::Time;
 
 use crate::{
     context::outage::LOCK_HOLDER,
     error::Error,
     layout::geometry::InodeNo,
-    sharing::{Sharing, policy::Policy, state::loans::Want},
+    sharing::{Sharing, loans::borrow::Answer, policy::Policy, state::loans::Want},
     txn::{
         Found,
         retry::{NoLoans, RetryState},
@@ -22,7 +23,7 @@ impl Sharing {
         entry: Option<Found>,
         retry: &mut RetryState<'_>,
     ) -> Result<(), Error> {
-        let retry = &mut retry.loans;
+        let RetryState { loans: retry, wanted, .. } = retry;
         retry.requests += 1;
         // The lender of the directory can send the entries that follow as well.
         let (target, want) = match entry.filter(|_| !retry.has_asked_directory) {
@@ -31,10 +32,15 @@ impl Sharing {
         };
         retry.has_asked_directory |= matches!(want, Want::Entries { inodes: 1.., .. });
         let may_ask = Policy::may_request_loan(retry.requests);
-        let is_lent = if may_ask { self.borrow(target, want).await } else { None };
-        match (is_lent, &mut retry.borrowing) {
+        let answer = if may_ask { self.borrow(target, want).await } else { None };
+        match (answer, &mut retry.borrowing) {
             (None, borrowing) => *borrowing = None,
-            (Some(false), Some(borrowing)) if target == ino => borrowing.refused.push(ino),
+            (Some(answer), Some(borrowing)) if answer != Answer::Lent && target == ino => {
+                borrowing.refused.push(ino);
+                if answer != Answer::NoHolder && self.policy.take_expected_change(ino) {
+                    wanted.insert(ino.lock(), Mode::Exclusive);
+                }
+            }
             (Some(_), _) => {}
         }
         Ok(())
