@@ -14,6 +14,7 @@
 //! | Module | Owner | Role |
 //! |---|---|---|
 //! | `error` | | [`Error`], and the codec between refusals and their released texts |
+//! | `turn` | | How long a busy mount keeps a contended lock |
 //! | `state` | | Everything under the one state mutex. Performs no I/O |
 //! | `context` | | The disk, the clerk, the state mutex, signals and deadlines |
 //! | `txn` | `Driver` | Transactions, and their retries |
@@ -137,6 +138,7 @@ mod space;
 mod space_grant;
 mod state;
 mod tree_scan;
+mod turn;
 mod txn;
 mod types;
 mod writeback;

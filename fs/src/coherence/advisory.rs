@@ -166,6 +166,7 @@ impl Advisory {
             self.ctx.state.lock().advisory.turns.on_service_grant(&request, now);
         }
         if in_flight.granted && is_due {
+            self.take_inode_for_turn(ino).await;
             self.begin_turn(&request, number);
         }
         Ok(outcome)
@@ -179,6 +180,16 @@ impl Advisory {
             false => Control::Shared,
             true if self.ctx.is_sole_user(ino) => Control::Sole,
             true => Control::Exclusive,
+        }
+    }
+
+    /// A turn needs the inode's exclusive lock, which a program that only locks a file never causes to move.
+    /// Without it, the next unlock ends the turn.
+    async fn take_inode_for_turn(&self, ino: InodeNo) {
+        if !self.ctx.config.read_only {
+            let taken = self.driver.run(|tx| tx.hold(ino.lock(), Mode::Exclusive));
+            // Another holder may be frozen.
+            let _ = self.ctx.world.until(self.ctx.world.clock.now() + PROBE_TIMEOUT, taken).await;
         }
     }
 

@@ -166,34 +166,52 @@ async fn waiter_gets_the_lock_after_a_turn() {
     }
 }
 
-/// Two mounts update a file under its lock, on a machine that is `slowness` times as slow as one that
-/// needs 2 ms to move the file.
-fn update_in_turns(slowness: u32) {
+/// Two mounts update a file under a lock, on a machine that is `slowness` times as slow as one that needs
+/// 2 ms to move the file.
+fn update_in_turns(slowness: u32, lock_name: &'static str) {
     simulate(|world| async move {
         let volume = Volume::in_world(world.clone(), MemoryDisk::new()).await;
         let mounts = [volume.mount().await, volume.mount().await];
-        let ino = mounts[0].file(ROOT, "counter", b"").await;
+        let counter = mounts[0].file(ROOT, "counter", b"").await;
+        mounts[0].file(ROOT, "lock", b"").await;
+        // Nothing is left to lend, so both mounts share the lock file's inode.
+        world.clock.sleep(Duration::from_secs(60)).await;
+        let locked = mounts[0].find(ROOT, lock_name).await.unwrap().attributes.ino;
         for mount in &mounts {
-            mount.fs.lookup(ROOT, b"counter").await.unwrap();
-            mount.fs.open(ino, false).await.unwrap();
+            for name in ["counter", "lock"] {
+                mount
+                    .fs
+                    .open(mount.find(ROOT, name).await.unwrap().attributes.ino, false)
+                    .await
+                    .unwrap();
+            }
             let pages = SlowPages(world.clone(), Duration::from_millis(2) * slowness);
             mount.fs.attach_kernel(Arc::new(pages));
         }
         let count = async |mount: &Mount| {
             for _ in 0..500 {
-                mount.update(ino).await;
+                let lock = whole_file(locked, 1, Some(Mode::Exclusive));
+                assert_eq!(mount.lock(lock, WaitMode::Wait).await, LockOutcome::Done);
+                mount.fs.append(counter, Bytes::from_static(b"+")).await.unwrap();
+                mount.lock(whole_file(locked, 1, None), WaitMode::Try).await;
                 world.clock.sleep(Duration::from_micros(100) * slowness).await;
             }
         };
         tokio::join!(count(&mounts[0]), count(&mounts[1]));
         let moves: u64 = mounts.iter().map(|mount| mount.fs.stats().revocations).sum();
-        assert!(moves <= 100, "{moves} moves for 1000 updates, at a slowness of {slowness}");
+        assert!(
+            moves <= 100,
+            "{moves} moves for 1000 updates under {lock_name}, at a slowness of {slowness}"
+        );
+        assert_eq!(mounts[0].content(counter).await.len(), 1000);
     });
 }
 
 #[test]
-fn turns_do_not_depend_on_the_speed_of_the_machine() {
-    [1, 3, 10].into_iter().for_each(update_in_turns);
+fn turns_depend_neither_on_the_speed_of_the_machine_nor_on_the_locked_file() {
+    for lock_name in ["counter", "lock"] {
+        [1, 3, 10].into_iter().for_each(|slowness| update_in_turns(slowness, lock_name));
+    }
 }
 
 #[virtual_time]

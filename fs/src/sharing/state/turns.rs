@@ -6,8 +6,8 @@ use std::{collections::BTreeMap, time::Duration};
 use lockservice::Name;
 use world::Time;
 
-/// The longest turn.
-const MAX_TURN: Duration = Duration::from_millis(50);
+use crate::turn::turn_length;
+
 /// How long an interruption is remembered.
 const LIFETIME: Duration = Duration::from_secs(1);
 
@@ -54,7 +54,7 @@ impl Turns {
     /// away and back. Mounts that use a lock one after the other get none.
     pub(crate) fn length(&self, name: Name, at_least: Duration, now: Time) -> Option<Duration> {
         let last = self.0.get(&name).filter(|it| it.skips == 0 && now.since(it.at) < LIFETIME)?;
-        Some((last.cost * 4).max(at_least).min(MAX_TURN))
+        Some(turn_length(last.cost, at_least))
     }
 
     /// A number that grows with each use of the lock.
@@ -66,6 +66,7 @@ impl Turns {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::turn::MAX_TURN;
 
     #[test]
     fn unused_turn_suspends_the_next_ones() {

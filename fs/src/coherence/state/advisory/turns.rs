@@ -16,15 +16,15 @@ use lockservice::{
 };
 use world::Time;
 
-use crate::layout::geometry::InodeNo;
+use crate::{
+    layout::geometry::InodeNo,
+    turn::{COST_FACTOR, turn_length},
+};
 
-/// A turn lasts this many times its cost after the first unlock, but at most [`MAX_TURN`]. Locking
-/// again within the cost divided by this value is a tight loop.
-const COST_FACTOR: u32 = 4;
-const MAX_TURN: Duration = Duration::from_millis(50);
 /// An owner that takes longer until its first unlock is busy with its own work, and gets no turn.
 const MAX_COST: Duration = Duration::from_millis(100);
-/// Locking again within the shortest turn divided by this value is always a tight loop.
+/// A tight loop locks again within the cost divided by [`COST_FACTOR`], or within the shortest turn
+/// divided by this value.
 const TIGHT_LOOP_DIVISOR: u32 = 16;
 /// The most owners whose last use is remembered.
 const MAX_USES: usize = 16;
@@ -124,7 +124,7 @@ impl Turns {
         let Some((first, last)) = used.unlocked else {
             return Some(used.granted + MAX_COST.max(shortest));
         };
-        let end = first + (first.since(used.granted) * COST_FACTOR).min(MAX_TURN).max(shortest);
+        let end = first + turn_length(first.since(used.granted), shortest);
         Some(if turn.phase == Phase::Unlocked { end.min(last + shortest) } else { end })
     }
 
