@@ -19,6 +19,10 @@ const INTENTS_TRIM_INTERVAL: Duration = Duration::from_secs(30);
 const PACK_INTERVAL: Duration = Duration::from_secs(10);
 /// How long orphans accumulate before they are freed together.
 const RECLAIM_DELAY: Duration = Duration::from_millis(200);
+/// While each such delay adds this many orphans, a program is removing a tree, and freeing would slow it.
+const BUSY_REMOVAL: usize = 100;
+/// Other mounts may be short of space, so that postpones the freeing by at most this many delays.
+const MAX_RECLAIM_DELAYS: u32 = 10;
 
 /// Starts the background tasks. They end when the mount stops or is dropped.
 pub(crate) fn start(fs: &Arc<Fs>) {
@@ -125,9 +129,20 @@ async fn intents_task(fs: Arc<Fs>, _signalled: bool) {
     background::record(&fs.writeback.trim_intents().await);
 }
 
+async fn wait_for_pause_in_removals(fs: &Fs) {
+    let orphans = || fs.ctx.state.lock().reclaim.orphan_count();
+    for _ in 0..MAX_RECLAIM_DELAYS {
+        let before = orphans();
+        fs.ctx.world.clock.sleep(RECLAIM_DELAY).await;
+        if orphans() < before + BUSY_REMOVAL {
+            return;
+        }
+    }
+}
+
 async fn reclaim_task(fs: Arc<Fs>, signalled: bool) {
     if signalled {
-        fs.ctx.world.clock.sleep(RECLAIM_DELAY).await;
+        wait_for_pause_in_removals(&fs).await;
     }
     let has_work = {
         let mut state = fs.ctx.state.lock();

@@ -107,6 +107,10 @@ impl ReclaimQueue {
         self.truncated.iter().copied()
     }
 
+    pub(crate) fn orphan_count(&self) -> usize {
+        self.orphans.len()
+    }
+
     pub(crate) fn has_orphans(&self) -> bool {
         !self.orphans.is_empty()
     }

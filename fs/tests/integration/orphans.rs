@@ -185,3 +185,32 @@ fn close_leaves_a_long_backlog_to_the_sweeper() {
         volume.check().await;
     });
 }
+
+#[test]
+fn large_removal_postpones_freeing_but_not_for_long() {
+    simulate(|world| async move {
+        let volume = Volume::in_world(world.clone(), MemoryDisk::new()).await;
+        let mount = volume.mount().await;
+        for number in 0..2500 {
+            mount.file(ROOT, &number.to_string(), b"content").await;
+        }
+        mount.fs.sync().await.unwrap();
+        let free_inodes = async || mount.fs.statfs().await.unwrap().free_inodes;
+        let before = free_inodes().await;
+        let began = world.clock.now();
+        for (numbers, is_freeing) in [(0..1500, false), (1500..2500, true)] {
+            for number in numbers {
+                mount.fs.unlink(ROOT, number.to_string().as_bytes()).await.unwrap();
+                world.clock.sleep_until(began + Duration::from_millis(number)).await;
+            }
+            assert_eq!(
+                free_inodes().await > before,
+                is_freeing,
+                "{:?}",
+                world.clock.now().since(began)
+            );
+        }
+        world.clock.sleep(Duration::from_secs(1)).await;
+        assert_eq!(free_inodes().await, before + 2500);
+    });
+}
