@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// A notification is taken to be blocked after this time, plus the second value for each name.
-const NOTIFICATION_TIME: Duration = Duration::from_millis(10);
+const NOTIFICATION_TIME: Duration = Duration::from_millis(1);
 const TIME_PER_NAME: Duration = Duration::from_micros(10);
 /// How long calls wait for a blocked notification if nothing else can end a long lifetime.
 const BLOCKED_TIMEOUT: Duration = Duration::from_secs(1);
