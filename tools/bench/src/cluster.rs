@@ -4,6 +4,7 @@
 
 pub(crate) mod juicefs;
 pub(crate) mod moosefs;
+pub(crate) mod seaweedfs;
 mod tcp;
 
 use std::{
@@ -39,7 +40,7 @@ pub(crate) enum Backend {
     /// The path is that of the `plumeria` binary.
     Plumeria(PathBuf),
     MooseFs,
-    JuiceFs,
+    JuiceFs(juicefs::Storage),
     Bindfs,
     Local,
 }
@@ -121,7 +122,7 @@ impl Cluster {
                 tcp::start(&mut self.launcher, &self.network.servers(), layout)?;
             }
             Backend::MooseFs => moosefs::start(&mut self.launcher, &self.network)?,
-            Backend::JuiceFs => juicefs::start(&mut self.launcher, &client)?,
+            Backend::JuiceFs(storage) => juicefs::start(&mut self.launcher, &client, storage)?,
             Backend::Bindfs => {}
             Backend::Local => return Ok(()),
         }
@@ -205,7 +206,7 @@ impl Cluster {
                 return Ok(mount);
             }
             Backend::MooseFs => moosefs::mount(host, &self.network, &path, &log)?,
-            Backend::JuiceFs => juicefs::mount(host, &path, &log)?,
+            Backend::JuiceFs(_) => juicefs::mount(&self.launcher, host, &path, &log)?,
             Backend::Bindfs => Process::start(
                 Command::new("bindfs").arg("-f").arg(self.launcher.path("data")).arg(&path),
                 &log,
@@ -292,6 +293,11 @@ impl<'a> TestDir<'a> {
 
     pub(crate) fn dir(&self) -> PathBuf {
         self.cluster.mounted().join(&self.name)
+    }
+
+    /// See [`Cluster::sync`].
+    pub(crate) fn sync(&self) -> Result<()> {
+        self.cluster.sync()
     }
 
     /// Syncs and drops the kernel's caches. A distributed file system also gets a fresh mount.

@@ -8,9 +8,13 @@ use super::{
 };
 
 /// Each panel's reference system, and the x coordinate at which both are equally fast.
-const PANELS: [(System, f64); 3] =
-    [(System::MooseFs, 510.0), (System::JuiceFs, 770.0), (System::Bindfs, 1030.0)];
-const WIDTH: usize = 1180;
+const PANELS: [(System, f64); 4] = [
+    (System::MooseFs, 510.0),
+    (System::JuiceFs, 770.0),
+    (System::JuiceFsOnS3, 1030.0),
+    (System::Bindfs, 1290.0),
+];
+const WIDTH: usize = 1440;
 const MARGIN: usize = 16;
 const LABEL_RIGHT: usize = 385;
 const HEADER_HEIGHT: usize = 56;

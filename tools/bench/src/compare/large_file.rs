@@ -173,7 +173,17 @@ pub(super) fn neighbour(input: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64
 }
 
 pub(super) fn random(input: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> {
-    let mib = input.mib.min(MAX_RANDOM_FILE_MIB);
+    Ok(read_randomly(input, test_dir, input.mib.min(MAX_RANDOM_FILE_MIB))?.to_vec())
+}
+
+/// Random reads of the whole file. If that exceeds a mount's cache, nothing is read around them.
+pub(super) fn misses(input: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> {
+    let [rate, ..] = read_randomly(input, test_dir, input.mib)?;
+    Ok(vec![rate])
+}
+
+/// Returns the rate of all reads, that of the first ones, and the CPU time of one in microseconds.
+fn read_randomly(input: &Input, test_dir: &TestDir<'_>, mib: u64) -> Result<[f64; 3]> {
     write(&test_dir.dir(), mib)?;
     let mut rng = SplitMix64::seed_from_u64(2);
     let mut offsets: Vec<u64> = (0..mib << 20).step_by(BLOCK_SIZE).collect();
@@ -197,5 +207,5 @@ pub(super) fn random(input: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> 
     drop((file, cold));
     fs::remove_file(test_dir.dir().join(FILE_NAME))?;
     let count = offsets.len() as f64;
-    Ok(vec![count / seconds, first.len() as f64 / first_seconds, cpu * 1e6 / count])
+    Ok([count / seconds, first.len() as f64 / first_seconds, cpu * 1e6 / count])
 }

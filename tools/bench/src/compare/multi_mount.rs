@@ -204,16 +204,30 @@ fn line_timestamp(line: &[u8], number: u64) -> Option<Duration> {
 
 type Lock = fn(&fs::File, FlockOperation) -> rustix::io::Result<()>;
 
-/// Increments the counter file under `lock` until `stop` is set. Returns the number of increments.
-fn count(path: &Path, lock: Lock, stop: &AtomicBool) -> Result<u64> {
-    let file = fs::File::options().read(true).write(true).open(path)?;
-    let mut counted = 0;
-    while !stop.load(Relaxed) {
-        lock(&file, FlockOperation::LockExclusive)?;
+/// A counter in a file, and how it is locked.
+struct Counter {
+    name: &'static str,
+    /// If this is another file, the counter is opened for each increment.
+    locked: &'static str,
+    lock: Lock,
+}
+
+/// Increments the counter in `dir` until `stop` is set. Returns the number of increments.
+fn count(dir: &Path, counter: &Counter, stop: &AtomicBool) -> Result<u64> {
+    let open = |name: &str| fs::File::options().read(true).write(true).open(dir.join(name));
+    let increment = |file: &fs::File| {
         let mut number = [0; 8];
         file.read_exact_at(&mut number, 0)?;
-        file.write_all_at(&(u64::from_le_bytes(number) + 1).to_le_bytes(), 0)?;
-        lock(&file, FlockOperation::Unlock)?;
+        file.write_all_at(&(u64::from_le_bytes(number) + 1).to_le_bytes(), 0)
+    };
+    let (locked, mut counted) = (open(counter.locked)?, 0);
+    while !stop.load(Relaxed) {
+        (counter.lock)(&locked, FlockOperation::LockExclusive)?;
+        match counter.locked == counter.name {
+            true => increment(&locked)?,
+            false => increment(&open(counter.name)?)?,
+        }
+        (counter.lock)(&locked, FlockOperation::Unlock)?;
         counted += 1;
     }
     Ok(counted)
@@ -222,20 +236,22 @@ fn count(path: &Path, lock: Lock, stop: &AtomicBool) -> Result<u64> {
 pub(super) fn counter(_: &Input, cluster: &Cluster, name: &str) -> Result<Vec<f64>> {
     let (dir, other) = (directory(cluster, name)?, cluster.mount("other")?);
     let dirs = [dir, other.path.join(name)];
-    let run =
-        |file: &str, lock: Lock| count_on_both(&dirs.each_ref().map(|it| it.join(file)), lock);
-    let whole = run("flock", |file, operation| flock(file, operation))?;
-    let posix = run("fcntl", |file, operation| fcntl_lock(file, operation))?;
-    Ok(vec![whole.0, posix.0, whole.1 + posix.1])
+    let run = |name, locked, lock: Lock| count_on_both(&dirs, &Counter { name, locked, lock });
+    let whole = run("flock", "flock", |file, operation| flock(file, operation))?;
+    let posix = run("fcntl", "fcntl", |file, operation| fcntl_lock(file, operation))?;
+    let apart = run("counter", "lock", |file, operation| fcntl_lock(file, operation))?;
+    Ok(vec![whole.0, posix.0, apart.0, whole.1 + posix.1 + apart.1])
 }
 
 /// Returns the increments per second, and the number of lost ones.
-fn count_on_both([first_path, second_path]: &[PathBuf; 2], lock: Lock) -> Result<(f64, f64)> {
-    fs::write(first_path, 0_u64.to_le_bytes())?;
+fn count_on_both(dirs: &[PathBuf; 2], counter: &Counter) -> Result<(f64, f64)> {
+    let first_path = dirs[0].join(counter.name);
+    fs::write(dirs[0].join(counter.locked), [0; 8])?;
+    fs::write(&first_path, 0_u64.to_le_bytes())?;
     let stop = AtomicBool::new(false);
     let started = Instant::now();
     let counted = thread::scope(|scope| {
-        let both = [first_path, second_path].map(|path| scope.spawn(|| count(path, lock, &stop)));
+        let both = dirs.each_ref().map(|dir| scope.spawn(|| count(dir, counter, &stop)));
         thread::sleep(COUNTER_DURATION);
         stop.store(true, Relaxed);
         both.into_iter().map(join).sum::<Result<u64>>()

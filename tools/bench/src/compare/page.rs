@@ -10,7 +10,7 @@ use super::{
     sections::SECTIONS,
     table::{self, Format, Report},
 };
-use crate::cluster::{juicefs, moosefs};
+use crate::cluster::{juicefs, moosefs, seaweedfs};
 
 /// The chart's path, relative to the page.
 const CHART: &str = "images/benchmarks.svg";
@@ -82,6 +82,7 @@ fn describe_run(report: &Report, options: &CompareOptions) -> Result<String> {
             }
             System::MooseFs => moosefs::version()?,
             System::JuiceFs => juicefs::version()?,
+            System::JuiceFsOnS3 => return Some(format!("SeaweedFS {}", seaweedfs::version()?)),
             System::Bindfs | System::Local => return None,
         };
         Some(format!("{} {version}", system.name()))

@@ -16,21 +16,31 @@ pub(super) enum System {
     MooseFs,
     #[value(name = "juicefs")]
     JuiceFs,
+    #[value(name = "juicefs-s3")]
+    JuiceFsOnS3,
     Bindfs,
     Local,
 }
 
 impl System {
-    pub(super) const ALL: [Self; 6] =
-        [Self::Plumeria, Self::Baseline, Self::MooseFs, Self::JuiceFs, Self::Bindfs, Self::Local];
+    pub(super) const ALL: [Self; 7] = [
+        Self::Plumeria,
+        Self::Baseline,
+        Self::MooseFs,
+        Self::JuiceFs,
+        Self::JuiceFsOnS3,
+        Self::Bindfs,
+        Self::Local,
+    ];
 
-    /// The name in tables and messages. The JSON key is the same in lower case.
+    /// The name in tables and messages. The JSON key is the same in lower case, with underscores.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Plumeria => "Plumeria",
             Self::Baseline => "baseline",
             Self::MooseFs => "MooseFS",
             Self::JuiceFs => "JuiceFS",
+            Self::JuiceFsOnS3 => "JuiceFS on S3",
             Self::Bindfs => "bindfs",
             Self::Local => "local",
         }

@@ -21,7 +21,11 @@ use super::{
     workloads::{self, POSTGRES, Run, Workload},
 };
 use crate::{
-    cluster::{Backend, Cluster, Layout, TestDir, juicefs, moosefs},
+    cluster::{
+        Backend, Cluster, Layout, TestDir,
+        juicefs::{self, Storage},
+        moosefs, seaweedfs,
+    },
     network::Network,
     postgres, supervisor, tree, user,
 };
@@ -53,11 +57,17 @@ impl<'a> Runner<'a> {
     pub(super) fn new(options: &'a CompareOptions, scratch: &'a Path) -> Result<Self> {
         let mut systems = System::ALL.to_vec();
         systems.retain(|system| !options.without.contains(system));
+        systems.retain(|system| {
+            *system != System::JuiceFsOnS3 || !options.without.contains(&System::JuiceFs)
+        });
         systems.retain(|system| *system != System::Baseline || options.baseline.is_some());
         systems.retain(|system| {
             let available = match system {
                 System::MooseFs => moosefs::check_available(),
                 System::JuiceFs => juicefs::check_available(),
+                System::JuiceFsOnS3 => {
+                    juicefs::check_available().and_then(|()| seaweedfs::check_available())
+                }
                 _ => Ok(()),
             };
             is_available(system.name(), available)
@@ -105,7 +115,7 @@ impl<'a> Runner<'a> {
 
     fn check_space(&self, workloads: &[&Workload], input: &Input) -> Result<()> {
         let data_mib = |workload: &&Workload| match workload.name {
-            "stream" | "one-copy" | "neighbour" | "six-servers" | "mutex" => input.mib,
+            "stream" | "one-copy" | "misses" | "neighbour" | "six-servers" | "mutex" => input.mib,
             "mapped" => input.mib.saturating_mul(2),
             "random" => input.mib.min(MAX_RANDOM_FILE_MIB),
             "loader" | "disk-cache" => {
@@ -243,7 +253,8 @@ impl<'a> Runner<'a> {
                 self.options.baseline.as_ref().context("no baseline")?.canonicalize()?,
             ),
             System::MooseFs => Backend::MooseFs,
-            System::JuiceFs => Backend::JuiceFs,
+            System::JuiceFs => Backend::JuiceFs(Storage::Directory),
+            System::JuiceFsOnS3 => Backend::JuiceFs(Storage::S3),
             System::Bindfs => Backend::Bindfs,
             System::Local => Backend::Local,
         };
@@ -251,7 +262,7 @@ impl<'a> Runner<'a> {
             Some(network) => Arc::clone(network),
             // The MooseFS master rejects chunk servers at 127.0.0.0/8, and JuiceFS must not reach
             // other machines.
-            None if matches!(system, System::MooseFs | System::JuiceFs)
+            None if matches!(backend, Backend::MooseFs | Backend::JuiceFs(_))
                 || layout.server_rate.is_some() =>
             {
                 Arc::new(Network::private_loopback()?)

@@ -26,7 +26,7 @@ pub(super) const SECTIONS: &[Section] = &[
     Section {
         name: "one-mount",
         title: "Small files on one mount",
-        workloads: &["create", "synced", "unpack", "tree", "names", "append"],
+        workloads: &["create", "synced", "unpack", "tree", "names", "synced-names", "append"],
         sizes: files_and_tree,
     },
     Section {
@@ -38,10 +38,10 @@ pub(super) const SECTIONS: &[Section] = &[
     Section {
         name: "large-file",
         title: "A large file",
-        workloads: &["stream", "one-copy", "random", "mapped", "neighbour"],
+        workloads: &["stream", "one-copy", "random", "misses", "mapped", "neighbour"],
         sizes: |input| {
             let [stream, random] = [input.mib, input.mib.min(MAX_RANDOM_FILE_MIB)].map(number);
-            format!("The file has {stream} MiB, and {random} MiB for random reads.")
+            format!("The file has {stream} MiB, and {random} MiB for cold random reads.")
         },
     },
     Section {

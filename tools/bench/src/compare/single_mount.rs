@@ -9,6 +9,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result};
+use rustix::fs::{AtFlags, renameat, unlinkat};
 
 use super::Input;
 use crate::{
@@ -132,6 +133,21 @@ pub(super) fn names(input: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> {
         each(input.percent_of_files(DIRECTORIES) as usize, &|number| {
             fs::create_dir(name("dir", number))
         })?,
+    ])
+}
+
+/// As [`names`], without write-back of the files' data and without walks from the root.
+pub(super) fn synced_names(input: &Input, test_dir: &TestDir<'_>) -> Result<Vec<f64>> {
+    fill(&test_dir.dir(), input.files)?;
+    test_dir.sync()?;
+    let dir = fs::File::open(test_dir.dir())?;
+    let name = |kind: &str, number: usize| format!("{kind}-{number:06}");
+    let each = |work: &dyn Fn(usize) -> rustix::io::Result<()>| {
+        rate(input.files, || Ok((0..input.files).try_for_each(work)?))
+    };
+    Ok(vec![
+        each(&|number| renameat(&dir, name("file", number), &dir, name("renamed", number)))?,
+        each(&|number| unlinkat(&dir, name("renamed", number), AtFlags::empty()))?,
     ])
 }
 

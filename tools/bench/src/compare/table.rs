@@ -13,7 +13,7 @@ use super::{
 };
 
 /// The systems whose figure is bold in Markdown if it is better than Plumeria's.
-const PEERS: [System; 3] = [System::MooseFs, System::JuiceFs, System::Bindfs];
+const PEERS: [System; 4] = [System::MooseFs, System::JuiceFs, System::JuiceFsOnS3, System::Bindfs];
 
 /// The results of one section.
 pub(super) struct Report {
@@ -133,7 +133,7 @@ pub(super) fn to_json(one: &Measurement, round_trip: Option<(Duration, Duration)
         None => json!(one.row.name),
     };
     for system in System::ALL {
-        line[system.name().to_lowercase()] = json!(one.value(system));
+        line[system.name().to_lowercase().replace(' ', "_")] = json!(one.value(system));
     }
     line["rounds"] = json!(one.rounds);
     line["round_trip_ms"] = json!(round_trip.map(|(_, measured)| measured.as_secs_f64() * 1e3));
@@ -202,7 +202,7 @@ Wrong results on Plumeria: none. Wrong results on MooseFS: 7 stale reads.
     fn json_keeps_the_released_keys() {
         let expected = json!({
             "what": "appends", "plumeria": 8000.0, "bindfs": null, "local": null,
-            "moosefs": 400.0, "juicefs": null, "baseline": null,
+            "moosefs": 400.0, "juicefs": null, "juicefs_on_s3": null, "baseline": null,
             "rounds": 3, "round_trip_ms": null,
             "goal": "none", "value": null, "reached": null, "required": null, "target": null,
         });

@@ -7,7 +7,7 @@ use super::{
     Input, data_set, databases, large_file, limits, multi_mount, pauses,
     results::{
         Kind,
-        System::{self, Baseline, Bindfs, JuiceFs, Local, MooseFs, Plumeria},
+        System::{self, Baseline, Bindfs, JuiceFs, JuiceFsOnS3, Local, MooseFs, Plumeria},
     },
     shared_files, single_mount,
 };
@@ -34,6 +34,7 @@ impl Workload {
             // Earlier releases lack the option and the metric.
             ("disk-cache" | "mutex", _) => system == Plumeria,
             (_, Plumeria | Baseline) => true,
+            (name, JuiceFsOnS3) => BULK_DATA.contains(&name),
             ("one-copy", _) => system == JuiceFs,
             (name, _) if PLUMERIA_ONLY.contains(&name) => false,
             (_, MooseFs | JuiceFs) => true,
@@ -47,7 +48,7 @@ impl Workload {
         match self.name {
             "one-copy" => Some(Layout { copies: 1, ..Layout::USUAL }),
             "six-servers" => Some(limits::SIX_SERVERS),
-            "stream" | "random" | "mapped" | "neighbour" | "loader" | "disk-cache"
+            "stream" | "random" | "misses" | "mapped" | "neighbour" | "loader" | "disk-cache"
             | "many-files" | "mutex" | "pgbench" | "frozen" => Some(Layout::USUAL),
             _ => None,
         }
@@ -57,6 +58,9 @@ impl Workload {
 /// The workloads that measure Plumeria's own servers or daemon, or that others cover for peers.
 const PLUMERIA_ONLY: [&str; 8] =
     ["messages", "stat", "scale", "idle", "frozen", "many-files", "long-pause", "six-servers"];
+/// The workloads whose cost is mostly that of moving data.
+const BULK_DATA: [&str; 7] =
+    ["stream", "one-copy", "random", "misses", "mapped", "neighbour", "loader"];
 /// The workloads that run PostgreSQL.
 pub(super) const POSTGRES: [&str; 2] = ["pgbench", "frozen"];
 
@@ -110,6 +114,14 @@ pub(super) const WORKLOADS: &[Workload] = &[
         name: "names",
         rows: &[rate("rename, 1/s"), rate("unlink, 1/s"), rate("mkdir, 1/s")],
         run: Run::Everywhere(single_mount::names),
+    },
+    Workload {
+        name: "synced-names",
+        rows: &[
+            rate("rename of synced files, relative paths, 1/s"),
+            rate("unlink of synced files, relative paths, 1/s"),
+        ],
+        run: Run::Everywhere(single_mount::synced_names),
     },
     Workload {
         name: "append",
@@ -190,6 +202,11 @@ pub(super) const WORKLOADS: &[Workload] = &[
             cost("CPU time of a cold random read, us"),
         ],
         run: Run::Everywhere(large_file::random),
+    },
+    Workload {
+        name: "misses",
+        rows: &[rate("random 4 KiB reads, beyond the cache, 1/s")],
+        run: Run::Everywhere(large_file::misses),
     },
     Workload {
         name: "sqlite",
@@ -342,6 +359,7 @@ pub(super) const WORKLOADS: &[Workload] = &[
         rows: &[
             rate("counter under flock from two mounts, 1/s"),
             rate("counter under fcntl from two mounts, 1/s"),
+            rate("counter that is opened each time, under a lock file, 1/s"),
             errors("lost updates"),
         ],
         run: Run::Mounts(multi_mount::counter),
