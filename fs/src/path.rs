@@ -150,18 +150,15 @@ pub async fn write_file(
         }
         created => created?.into_open_inode(),
     };
-    let written = write_all(fs, ino, content).await;
+    let written = write_all(fs, ino, &content).await;
     fs.release(ino);
     written.map(|()| ino)
 }
 
-async fn write_all(fs: &Fs, ino: InodeNo, mut content: Bytes) -> Result<(), Error> {
-    let mut offset = 0;
-    while !content.is_empty() {
-        let piece = content.split_to(content.len().min(MAX_IO_BYTES));
-        let length = piece.len() as u64;
-        fs.write(ino, offset, piece).await?;
-        offset += length;
+async fn write_all(fs: &Fs, ino: InodeNo, content: &[u8]) -> Result<(), Error> {
+    for (offset, piece) in (0..).step_by(MAX_IO_BYTES).zip(content.chunks(MAX_IO_BYTES)) {
+        // A slice in the cache would keep all of `content` in memory.
+        fs.write(ino, offset, world::buffer::concatenate(&[piece])).await?;
     }
     Ok(())
 }

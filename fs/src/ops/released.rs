@@ -124,7 +124,8 @@ impl Fs {
         Ok(Changes(self).rename_whiteout(parent, name, new_parent, new_name, mode, caller).await?)
     }
 
-    /// Writes all of `data` at `offset`.
+    /// Writes all of `data` at `offset`. The cache keeps exactly 1 MiB without a copy, so that should not be a
+    /// slice of a larger buffer.
     ///
     /// # Errors
     /// [`Error::TooLarge`], [`Error::NoSpace`], [`Error::quota_exceeded`], or an unreported

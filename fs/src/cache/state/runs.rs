@@ -176,6 +176,10 @@ impl Runs {
             max_pages -= dirty.pages().count() as u64;
             sealed.push(dirty);
         }
+        if sealed.iter().map(|run| run.bytes.len() as u64).sum::<u64>() < write::MIN_STREAM_BYTES {
+            // A log that is synced in small steps is no stream.
+            self.streak = 0..0;
+        }
         sealed
     }
 

@@ -25,7 +25,7 @@ pub(super) struct Run {
     pub referenced: bool,
 }
 
-fn page_count(bytes: &[u8]) -> u64 {
+pub(super) fn page_count(bytes: &[u8]) -> u64 {
     bytes.len().div_ceil(PAGE_BYTES).max(1) as u64
 }
 

@@ -251,3 +251,26 @@ fn one_page_does_not_keep_its_buffer() {
         assert!(buffer.is_unique() && file.runs.bytes() == PAGE + OVERHEAD);
     }
 }
+
+#[test]
+fn empty_pages_become_dirty_in_any_order() {
+    let mut file = File::default();
+    for page in [5, 4] {
+        file.change(|runs, it| runs.put_loaded(page, &Bytes::new(), 0, (it.new_key)()));
+        file.change(|runs, change| runs.mark_dirty(page, change));
+    }
+    file.write(3 * PAGE, PAGE);
+    assert!(file.runs.dirty_in(0..9).flatten().eq(3..6));
+}
+
+#[test]
+fn appends_between_small_syncs_open_no_run() {
+    let mut file = File::default();
+    file.write(0, MIB / 4);
+    for page in 64..67 {
+        file.apply(Step::Plan(u64::MAX));
+        file.write(page * PAGE, PAGE);
+        file.apply(Step::Finish);
+    }
+    assert_eq!(file.runs.dirty_bytes(), PAGE + OVERHEAD);
+}

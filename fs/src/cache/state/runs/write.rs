@@ -9,7 +9,7 @@ use world::internal::buffer::at_least;
 
 use super::{
     BufferKey, MAX_PAGES, PAGE_BYTES, Runs,
-    run::{Run, pack},
+    run::{Run, pack, page_count},
 };
 use crate::{
     bug::{self, Bug},
@@ -18,7 +18,7 @@ use crate::{
 
 /// Sequential writes open a run once they have dirtied this much. A sync of less may go through the
 /// journal, and the unused part of an open run would count against that.
-const MIN_STREAM_BYTES: u64 = 256 << 10;
+pub(super) const MIN_STREAM_BYTES: u64 = 256 << 10;
 const MAX_BYTES: usize = MAX_PAGES as usize * PAGE_BYTES;
 
 /// One change of a file.
@@ -98,7 +98,7 @@ impl Runs {
         if !(first..=first + 1).contains(&self.streak.end) {
             self.streak.start = first;
         }
-        self.streak.end = first + bytes.len().div_ceil(PAGE_BYTES) as u64;
+        self.streak.end = first + page_count(bytes);
     }
 
     /// Makes a run of `bytes`, whose buffer has `size` bytes.
