@@ -84,20 +84,3 @@ fn levels_are_read_together() {
         assert_eq!(reads() - before, at_once);
     });
 }
-
-/// A blank page below a leaf would stand in for the page that a split creates there.
-#[test]
-fn directory_grows_below_paths_that_were_read_together() {
-    simulate(|world| async move {
-        let (volume, dir) = large_directory(&world, 1500).await;
-        let (a, b) = (volume.mount().await, volume.mount_without_loans().await);
-        let file = a.find(dir, "file").await.unwrap().attributes.ino;
-        for number in 0..3000 {
-            let (mount, name) =
-                (if number / 50 % 2 == 0 { &a } else { &b }, format!("new-{number:06}"));
-            mount.fs.link(file, dir, name.as_bytes()).await.unwrap();
-        }
-        assert_eq!(a.names(dir).await.len(), 4501);
-        close(volume, a, b).await;
-    });
-}

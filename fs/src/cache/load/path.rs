@@ -1,6 +1,7 @@
 //! Reads all levels of a directory's tree on the way to a name at once.
 
 use blockstore::{Offset, PAGE};
+use bytes::Bytes;
 use futures_util::{StreamExt, stream::FuturesOrdered};
 use lockservice::Name;
 
@@ -32,8 +33,15 @@ impl Loader {
             path.iter().map(|at| self.ctx.disk.read(*at, PAGE)).collect();
         for at in path {
             let Some(bytes) = reads.next().await else { break };
-            let content =
-                decode_page(&bytes?, PageKind::Directory).map_err(|it| damaged_at(it, *at))?;
+            let decode = |bytes: Bytes| {
+                decode_page(&bytes, PageKind::Directory).map_err(|it| damaged_at(it, *at))
+            };
+            let content = match bytes.map_err(Error::from).and_then(decode) {
+                Ok(content) => content,
+                Err(error) if at == first => return Err(error),
+                // Memory may have a newer version. If not, the error recurs in the next attempt.
+                Err(_) => break,
+            };
             let is_split = matches!(&content, Content::Directory(page) if page.is_split());
             // Only the newest version of a page shows whether the next one exists.
             if !(is_held && self.cache_page(&ticket, *at, lock, content) && is_split) {
