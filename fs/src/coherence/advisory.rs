@@ -186,10 +186,14 @@ impl Advisory {
     /// A turn needs the inode's exclusive lock, which a program that only locks a file never causes to move.
     /// Without it, the next unlock ends the turn.
     async fn take_inode_for_turn(&self, ino: InodeNo) {
-        if !self.ctx.config.read_only {
-            let taken = self.driver.run(|tx| tx.hold(ino.lock(), Mode::Exclusive));
-            // Another holder may be frozen.
-            let _ = self.ctx.world.until(self.ctx.world.clock.now() + PROBE_TIMEOUT, taken).await;
+        let now = self.ctx.world.clock.now();
+        if self.ctx.config.read_only || now < self.ctx.state.lock().advisory.next_take {
+            return;
+        }
+        let taken = self.driver.run(|tx| tx.hold(ino.lock(), Mode::Exclusive));
+        if self.ctx.world.until(now + PROBE_TIMEOUT, taken).await.is_err() {
+            // Another holder may be frozen. A loop must not wait for it each time.
+            self.ctx.state.lock().advisory.next_take = now + 10 * PROBE_TIMEOUT;
         }
     }
 

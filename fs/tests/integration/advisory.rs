@@ -208,6 +208,27 @@ fn update_in_turns(slowness: u32, lock_name: &'static str) {
 }
 
 #[test]
+fn hung_reader_of_a_lock_file_hardly_slows_a_loop() {
+    simulate(|world| async move {
+        let volume = Volume::in_world(world.clone(), MemoryDisk::new()).await;
+        let (looper, reader) = (volume.mount_without_loans().await, volume.mount().await);
+        let ino = looper.file(ROOT, "lock", b"").await;
+        for mount in [&looper, &reader] {
+            mount.find(ROOT, "lock").await.unwrap();
+            mount.fs.open(ino, false).await.unwrap();
+        }
+        reader.fs.attach_kernel(Arc::new(SlowPages(world.clone(), Duration::from_secs(60))));
+        let began = world.clock.now();
+        for mode in [Some(Mode::Exclusive), None].repeat(100) {
+            let wait_mode = if mode.is_some() { WaitMode::Wait } else { WaitMode::Try };
+            assert_eq!(looper.lock(whole_file(ino, 1, mode), wait_mode).await, LockOutcome::Done);
+        }
+        let took = world.clock.now().since(began);
+        assert!(took < Duration::from_secs(1), "{took:?}");
+    });
+}
+
+#[test]
 fn turns_depend_neither_on_the_speed_of_the_machine_nor_on_the_locked_file() {
     for lock_name in ["counter", "lock"] {
         [1, 3, 10].into_iter().for_each(|slowness| update_in_turns(slowness, lock_name));

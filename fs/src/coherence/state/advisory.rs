@@ -86,6 +86,8 @@ impl File {
 pub(crate) struct AdvisoryLocks {
     files: BTreeMap<InodeNo, File>,
     pub turns: Turns,
+    /// Until then, no turn takes the lock of its inode, because the last attempt has timed out.
+    pub next_take: Time,
     /// The number of the last request to the service.
     last_request: u64,
     /// Open files for which this mount has tried to become the sole user, each with the time of the
