@@ -20,6 +20,14 @@ fn cluster_schedules_pass_with_full_coverage() {
             }
         }
     }
+    // Among all faults, a mount rarely loses its session while it has unsaved changes.
+    let without = Fault::ALL.into_iter().filter(|fault| *fault != Fault::ClientPause).collect();
+    let only_pauses = Options { without, ..Options::default() };
+    for seed in 0..30 {
+        if total.of("reconnections after lost changes") == 0 {
+            total.add(&Cluster::run(seed, &only_pauses).unwrap_or_else(|error| panic!("{error}")));
+        }
+    }
     for invariant in INVARIANTS.into_iter().chain(QUORUM_INVARIANTS) {
         let n = total.judged.get(invariant).copied().unwrap_or_default();
         // F1 to F4 are checked once per schedule, and F3 only if the search stays within its
