@@ -50,20 +50,24 @@ fn lock_moves_once_for_each_create() {
 }
 
 #[test]
-fn former_writer_that_polls_takes_the_lock_at_most_once() {
-    simulate(|world| async move {
-        let (volume, dir) = large_directory(&world, 2000).await;
-        let (poller, writer) = (volume.mount().await, volume.mount().await);
-        world.clock.sleep(Duration::from_millis(50)).await;
-        create(&poller, dir, "first").await;
-        let mut taken = 0;
-        for number in 0..20 {
-            create(&writer, dir, &number.to_string()).await;
-            assert!(poller.find(dir, &format!("file-{number:06}")).await.is_some());
-            taken += u32::from(poller.clerk.held(dir.lock(), Mode::Exclusive).is_some());
-        }
-        assert_eq!(taken, 1);
-    });
+fn former_writer_that_polls_takes_the_lock_once_and_only_after_turns() {
+    for (turns, expected) in [(0, 0), (5, 1)] {
+        simulate(|world| async move {
+            let (volume, dir) = large_directory(&world, 2000).await;
+            let (poller, writer) = (volume.mount().await, volume.mount().await);
+            world.clock.sleep(Duration::from_millis(50)).await;
+            for number in 0..=2 * turns {
+                create([&poller, &writer][number % 2], dir, &format!("turn-{number}")).await;
+            }
+            let mut taken = 0;
+            for number in 0..20 {
+                create(&writer, dir, &number.to_string()).await;
+                assert!(poller.find(dir, &format!("file-{number:06}")).await.is_some());
+                taken += u32::from(poller.clerk.held(dir.lock(), Mode::Exclusive).is_some());
+            }
+            assert_eq!(taken, expected, "after {turns} turns");
+        });
+    }
 }
 
 #[test]
