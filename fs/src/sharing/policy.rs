@@ -4,7 +4,7 @@
 //! | Situation | Alternative to moving the lock | Decided by |
 //! |---|---|---|
 //! | A reader lacks the lock | a loan | [`Policy::should_borrow`], [`Policy::may_request_loan`] |
-//! | The holder refuses a loan | the exclusive lock at once | [`Policy::take_expected_change`] |
+//! | The holder refuses a loan | the exclusive lock at once | [`Policy::note_refused_loan`] |
 //! | The holder is asked for a loan | a loan | [`Policy::may_lend`] |
 //! | An appender lacks the lock | a forwarded append | [`Policy::append_request`] |
 //! | The holder gets a record | a forwarded append | [`Policy::may_append_for_peer`] |
@@ -60,10 +60,10 @@ impl Policy {
         number <= MAX_REQUESTS
     }
 
-    /// Whether a reader that needs the lock of `ino` from its exclusive holder should ask for the exclusive
-    /// one. A lookup precedes each change of a directory, and an upgrade would take a second revocation.
-    pub(super) fn take_expected_change(&self, ino: InodeNo) -> bool {
-        self.ctx.state.lock().changed_directories.take(ino)
+    /// Notes that a reader needs the lock of `ino` from its exclusive holder. Returns whether it should ask for
+    /// the exclusive one. A lookup precedes each change of a directory, and an upgrade would take a second revocation.
+    pub(super) fn note_refused_loan(&self, ino: InodeNo) -> bool {
+        self.ctx.state.lock().changed_directories.note_miss(ino)
     }
 
     /// Whether the state of the file `ino` lets this mount append a record for another one.

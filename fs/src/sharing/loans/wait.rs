@@ -37,7 +37,7 @@ impl Sharing {
             (None, borrowing) => *borrowing = None,
             (Some(answer), Some(borrowing)) if answer != Answer::Lent && target == ino => {
                 borrowing.refused.push(ino);
-                if answer != Answer::NoHolder && self.policy.take_expected_change(ino) {
+                if answer != Answer::NoHolder && self.policy.note_refused_loan(ino) {
                     wanted.insert(ino.lock(), Mode::Exclusive);
                 }
             }

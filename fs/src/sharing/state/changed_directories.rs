@@ -30,7 +30,7 @@ impl ChangedDirectories {
 
     /// Records that another mount has the lock of `ino`. Returns whether a change will probably
     /// follow. One wrong guess ends the series, so a mount that polls does not keep taking the lock.
-    pub(crate) fn take(&mut self, ino: InodeNo) -> bool {
+    pub(crate) fn note_miss(&mut self, ino: InodeNo) -> bool {
         let Some(found) = self.0.iter_mut().find(|it| it.ino == ino) else { return false };
         let has_changed = std::mem::take(&mut found.has_changed_since_miss);
         found.turns = if has_changed { found.turns.saturating_add(1) } else { 0 };
