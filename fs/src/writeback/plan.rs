@@ -18,8 +18,11 @@ use crate::{
     writeback::extent_pool::{ExtentPool, Reservation},
 };
 
-/// Written data is dropped if the file has meanwhile grown by the cache size divided by this value.
-const STREAM_SHARE: u64 = 16;
+/// Sequential writes of the cache size divided by this value are a stream.
+const STREAM_SHARE: u64 = 4;
+/// A stream's data is dropped by write-backs of the cache size divided by this value. They are smaller if
+/// the disk or the link is slow, and then reading the data back would be expensive.
+const LARGE_PLAN_SHARE: u64 = 16;
 
 /// Dirty pages and their destination, which lies within one extent and one disk request.
 pub(super) struct PlannedRun {
@@ -224,22 +227,18 @@ impl Tx<'_> {
     /// forwarded records among them. Takes effect at once.
     pub(super) fn mark_clean(&mut self, plan: &Plan) {
         self.state.journal_receipts(plan.ino, |offset| offset < plan.size);
+        let length = plan.runs.iter().map(PlannedRun::length).sum();
         let credit = &mut self.state.credit;
-        credit.record_spent(match credit.has_snapshots() {
-            true => plan.runs.iter().map(PlannedRun::length).sum(),
-            false => plan.new_pages * PAGE,
-        });
+        credit.record_spent(if credit.has_snapshots() { length } else { plan.new_pages * PAGE });
         let Some(cached) = self.state.cache.inode_mut(plan.ino) else { return };
         if !plan.discards.is_empty() {
             cached.stale_past_eof = false;
         }
-        // The writer's next data needs these buffers, or else would displace the rest of the cache.
-        let is_far_behind =
-            cached.size.saturating_sub(plan.size) >= self.ctx.cache_capacity() / STREAM_SHARE;
+        let capacity = self.ctx.cache_capacity();
         self.state.cache.update_pages(plan.ino, |pages| {
             plan.runs.iter().for_each(|planned| pages.mark_written(&planned.run));
-            if is_far_behind {
-                plan.ranges.iter().for_each(|range| pages.runs.drop_consumed(range.clone()));
+            if length >= capacity / LARGE_PLAN_SHARE {
+                pages.runs.drop_stream(capacity / STREAM_SHARE);
             }
         });
     }

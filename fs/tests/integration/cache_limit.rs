@@ -1,11 +1,9 @@
 //! The cache size limit also holds for dirty entries, which cannot be evicted until they are
 //! written.
 
-use std::time::Duration;
-
 use fs::{Config, InodeNo};
 use futures_util::FutureExt as _;
-use world::internal::testing::{sleep, virtual_time};
+use world::internal::testing::virtual_time;
 
 use crate::common::{ME, Mount, ROOT, Volume};
 
@@ -137,26 +135,23 @@ async fn small_file_does_not_wait_behind_a_large_write() {
 
 #[virtual_time]
 #[test]
-async fn written_data_stays_cached_unless_its_writer_is_far_ahead() {
-    const MIB: u64 = 1 << 20;
-    for (later_mib, is_kept) in [(1, true), (3, false)] {
+async fn written_data_stays_cached_unless_it_is_a_fast_stream() {
+    const MIB: usize = 1 << 20;
+    for (steps, step_mib, is_kept) in [(2, 3, true), (12, 1, true), (4, 3, false)] {
         let volume = Volume::new().await;
-        let config = Config { cache_bytes: 32 * MIB, ..Config::default() };
-        let (mount, disk) = volume.mount_faulty_with(config).await;
+        let config = Config { cache_bytes: 32 * MIB as u64, ..Config::default() };
+        let (mount, _disk) = volume.mount_faulty_with(config).await;
         let ino = mount.file(ROOT, "f", b"").await;
-        let append = async |mib: u64| {
-            mount.fs.append(ino, vec![7; (mib * MIB) as usize].into()).await.unwrap()
-        };
-        append(2).await;
-        let flushes = disk.flush_replies.lock().await;
-        let write_more = async {
-            sleep(Duration::from_millis(100)).await;
-            append(later_mib).await;
-            drop(flushes);
-        };
-        tokio::join!(mount.fs.fsync(ino), write_more).0.unwrap();
-        let reads = mount.disk.traffic().reads;
-        assert!(mount.content(ino).await == vec![7; ((2 + later_mib) * MIB) as usize]);
-        assert_eq!(mount.disk.traffic().reads == reads, is_kept, "{later_mib} MiB later");
+        let step = vec![7; step_mib * MIB + 100];
+        let mut reads = None;
+        for _ in 0..steps {
+            mount.fs.append(ino, step.clone().into()).await.unwrap();
+            mount.fs.fsync(ino).await.unwrap();
+            reads.get_or_insert(mount.disk.traffic().reads);
+        }
+        assert_eq!(reads, Some(mount.disk.traffic().reads), "an append has read its first page");
+        assert!(mount.content(ino).await == step.repeat(steps));
+        let has_read = reads != Some(mount.disk.traffic().reads);
+        assert_eq!(has_read, !is_kept, "{steps} steps of {step_mib} MiB");
     }
 }

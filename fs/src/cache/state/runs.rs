@@ -225,6 +225,15 @@ impl Runs {
         self.settle(removed.into_iter().map(|(_, run)| run.buffer).collect(), CHEAP_COPY_BYTES);
     }
 
+    /// Removes the clean pages of the latest sequential writes, if those have at least `min_bytes`. The
+    /// writer then reuses their buffers. The last page stays, because the next write may complete it.
+    pub(crate) fn drop_stream(&mut self, min_bytes: u64) {
+        let Range { start, end } = self.streak;
+        if start < end && (end - start) * PAGE >= min_bytes {
+            self.drop_consumed(start..end - 1);
+        }
+    }
+
     /// Removes everything from byte `size` on.
     pub(crate) fn truncate(&mut self, size: u64) {
         self.remove(size.div_ceil(PAGE)..u64::MAX);
