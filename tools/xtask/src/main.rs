@@ -173,5 +173,8 @@ fn simulate() -> Result<()> {
 
 fn bench(arguments: &[String]) -> Result<()> {
     Build::Release.binary("plumeria")?;
+    if arguments.first().is_some_and(|command| command == "jobs") {
+        run(Build::Release.cargo(&["build", "--quiet", "--example", "scan"]))?;
+    }
     Build::Release.run("plumeria-bench", arguments)
 }
