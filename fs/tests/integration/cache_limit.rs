@@ -143,15 +143,14 @@ async fn written_data_stays_cached_unless_it_is_a_fast_stream() {
         let (mount, _disk) = volume.mount_faulty_with(config).await;
         let ino = mount.file(ROOT, "f", b"").await;
         let step = vec![7; step_mib * MIB + 100];
-        let mut reads = None;
         for _ in 0..steps {
             mount.fs.append(ino, step.clone().into()).await.unwrap();
             mount.fs.fsync(ino).await.unwrap();
-            reads.get_or_insert(mount.disk.traffic().reads);
         }
-        assert_eq!(reads, Some(mount.disk.traffic().reads), "an append has read its first page");
-        assert!(mount.content(ino).await == step.repeat(steps));
-        let has_read = reads != Some(mount.disk.traffic().reads);
-        assert_eq!(has_read, !is_kept, "{steps} steps of {step_mib} MiB");
+        let reads = mount.disk.traffic().reads;
+        mount.fs.append(ino, vec![7].into()).await.unwrap();
+        assert_eq!(mount.disk.traffic().reads, reads, "the last page was dropped");
+        assert!(mount.content(ino).await == vec![7; steps * step.len() + 1]);
+        assert_eq!(mount.disk.traffic().reads == reads, is_kept, "{steps} steps of {step_mib} MiB");
     }
 }
