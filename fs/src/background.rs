@@ -95,6 +95,7 @@ async fn maintenance_task(fs: Arc<Fs>, _signalled: bool) {
     while fs.ctx.state.lock().cache.sweep_clock() {}
     fs.space_grant.review();
     world::buffer::release_if_unused();
+    fs.advisory.release_idle_turn_locks();
     fs.sharing.recall_expired_loans();
     fs.sharing.commit_former_lenders();
     fs.snapshots.close_idle(fs.ctx.world.clock.now());

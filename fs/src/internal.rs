@@ -4,11 +4,8 @@ use blockstore::VirtualDisk;
 use serde::{Deserialize, Serialize};
 use world::World;
 
-use crate::{
-    error::Error, fs::Fs, layout::geometry::InodeNo, permissions::User, space::dirty_segments,
-    types::Attributes,
-};
 pub use crate::{
+    coherence::advisory::turn_locks::LOCK_TURNS,
     error::FileError,
     files::{FilePath, Handle, Links, Place, Removal, Target, View, is_outage},
     layout::restore_evidence::RestoreEvidence,
@@ -22,6 +19,10 @@ pub use crate::{
     snapshots::listing::{ListedSnapshot, SnapshotListing},
     tree_scan::{TreeEntry, scan_tree},
     txn::guard::{ExpectedFiles, FileId, Guard, Subject, guarded},
+};
+use crate::{
+    error::Error, fs::Fs, layout::geometry::InodeNo, permissions::User, space::dirty_segments,
+    types::Attributes,
 };
 
 /// An attribute like those of [`crate::control`], with an empty value. A directory has it only while

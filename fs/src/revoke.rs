@@ -12,13 +12,17 @@ use lockservice::{Mode, Span};
 use crate::{
     barrier::Barrier,
     bug::InternalBug,
-    coherence::{advisory::Advisory, invalidate::Invalidator, open_files::OpenLocks},
+    coherence::{
+        advisory::{Advisory, turn_locks::LOCK_TURNS},
+        invalidate::Invalidator,
+        open_files::OpenLocks,
+    },
     context::Context,
     layout::{
         features::LOCK_IN_USE,
-        geometry::{InodeNo, LOCK_BARRIER, LOCK_BEFORE_BARRIER, LOCK_UNCHANGED},
+        geometry::{InodeNo, LOCK_BARRIER, LOCK_BEFORE_BARRIER, LOCK_OPENS, LOCK_UNCHANGED},
         quota::has_quota_locks,
-        span::{has_only_open_locks, inodes_in},
+        span::{has_only_kind, inodes_in},
     },
     quota::Quotas,
     sharing::Sharing,
@@ -41,7 +45,11 @@ pub(crate) struct Revoker {
 impl Revoker {
     /// Returns when `span` may be released, or downgraded to `keep`.
     pub(crate) async fn revoke(&self, span: Span, keep: Option<Mode>) {
-        if has_only_open_locks(span) {
+        self.advisory.end_turns_in(span).await;
+        if has_only_kind(span, LOCK_TURNS) {
+            return;
+        }
+        if has_only_kind(span, LOCK_OPENS) {
             if keep.is_some() {
                 self.open_locks.release_unused(span);
             }

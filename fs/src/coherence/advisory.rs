@@ -7,6 +7,8 @@
 //! released, and before a process waits, because only the service can detect deadlocks. Locks that
 //! several mounts take in tight loops rotate in turns; see `coherence::state::advisory::turns`.
 
+pub(crate) mod turn_locks;
+
 use std::{
     future::{Future, pending},
     pin::pin,
@@ -14,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::{Either, select};
+use futures_util::future::{Either, join, select};
 use lockservice::{
     Mode, Span,
     advisory::{LockOutcome, LockRequest, WaitMode},
@@ -107,16 +109,22 @@ impl Advisory {
             true => self.ctx.with_deadline(deadline, COORDINATORS, attempt).await?,
             false => attempt.await?,
         };
-        if !is_shared
-            && wait_mode != WaitMode::Wait
+        if wait_mode != WaitMode::Wait
             && let LockOutcome::Busy(held) = outcome
             && held.stretch.is_whole_file()
             && held.mode == Mode::Exclusive
+            && self.control_of(&self.ctx.state.lock(), ino) != Control::Sole
         {
             // The holder may have unlocked within its turn. Its mount publishes that before it
-            // shares the inode.
+            // shares the inode, and before it gives up the turn lock.
+            let share_inode = async {
+                if !is_shared {
+                    let _ = self.driver.acquire_shared(ino).await;
+                }
+            };
             let deadline = self.ctx.world.clock.now() + PROBE_TIMEOUT;
-            let _ = self.ctx.world.until(deadline, self.driver.acquire_shared(ino)).await;
+            let ended = join(share_inode, self.revoke_turn_lock(ino));
+            let _ = self.ctx.world.until(deadline, ended).await;
             outcome = self.try_lock(request, wait_mode, pending()).await?;
         }
         if outcome == LockOutcome::Done {
@@ -150,6 +158,9 @@ impl Advisory {
                     if request.mode.is_some() {
                         self.start_open_lock_probe(ino);
                     }
+                    if is_due {
+                        self.request_turn_lock(ino);
+                    }
                     break number;
                 }
                 Step::Publish(file) => self.publish(file).await?,
@@ -166,7 +177,6 @@ impl Advisory {
             self.ctx.state.lock().advisory.turns.on_service_grant(&request, now);
         }
         if in_flight.granted && is_due {
-            self.take_inode_for_turn(ino).await;
             self.begin_turn(&request, number);
         }
         Ok(outcome)
@@ -180,20 +190,6 @@ impl Advisory {
             false => Control::Shared,
             true if self.ctx.is_sole_user(ino) => Control::Sole,
             true => Control::Exclusive,
-        }
-    }
-
-    /// A turn needs the inode's exclusive lock, which a program that only locks a file never causes to move.
-    /// Without it, the next unlock ends the turn.
-    async fn take_inode_for_turn(&self, ino: InodeNo) {
-        let now = self.ctx.world.clock.now();
-        if self.ctx.config.read_only || now < self.ctx.state.lock().advisory.next_take {
-            return;
-        }
-        let taken = self.driver.run(|tx| tx.hold(ino.lock(), Mode::Exclusive));
-        if self.ctx.world.until(now + PROBE_TIMEOUT, taken).await.is_err() {
-            // Another holder may be frozen. A loop must not wait for it each time.
-            self.ctx.state.lock().advisory.next_take = now + 10 * PROBE_TIMEOUT;
         }
     }
 

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use lockservice::{Name, Span};
 
-use crate::layout::geometry::{InodeNo, LOCK_INODES, LOCK_OPENS};
+use crate::layout::geometry::{InodeNo, LOCK_INODES};
 
 /// The inodes whose locks are in `span`.
 pub(crate) fn inodes_in(span: Span) -> Option<Range<InodeNo>> {
@@ -19,9 +19,9 @@ pub(crate) fn inodes_by_lock_kind(span: Span, kind: u8) -> Option<Range<InodeNo>
     (from < to).then(|| InodeNo(from - base)..InodeNo(to - base))
 }
 
-/// Whether `span` contains only open locks, which protect no cached state.
-pub(crate) fn has_only_open_locks(span: Span) -> bool {
-    span.start().kind() == LOCK_OPENS && Name(span.end().0 - 1).kind() == LOCK_OPENS
+/// Whether all locks in `span` are of `kind`.
+pub(crate) fn has_only_kind(span: Span, kind: u8) -> bool {
+    span.start().kind() == kind && Name(span.end().0 - 1).kind() == kind
 }
 
 /// Covers `sorted` with spans, joining names that are at most `max_gap` apart.

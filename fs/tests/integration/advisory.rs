@@ -1,7 +1,14 @@
 //! Advisory locks across mounts. Locks that a mount handles locally must behave like those in the
 //! lock service, and must cost no messages.
 
-use std::{future::pending, sync::Arc, time::Duration};
+use std::{
+    future::pending,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use blockstore::testing::MemoryDisk;
 use bytes::Bytes;
@@ -207,24 +214,90 @@ fn update_in_turns(slowness: u32, lock_name: &'static str) {
     });
 }
 
+/// Locks and unlocks `ino` without writing it, until that takes no message.
+async fn loop_until_in_turn(mount: &Mount, ino: InodeNo) {
+    for _ in 0..100 {
+        let before = mount.clerk.messages();
+        mount.lock(whole_file(ino, 1, Some(Mode::Exclusive)), WaitMode::Wait).await;
+        mount.lock(whole_file(ino, 1, None), WaitMode::Try).await;
+        if mount.clerk.messages() == before {
+            return;
+        }
+    }
+    panic!("every iteration of a tight lock loop sends messages");
+}
+
+/// A lock that is taken from a silent mount, or left with one, can cost it its session.
 #[test]
-fn hung_reader_of_a_lock_file_hardly_slows_a_loop() {
+fn turn_on_a_lock_file_shows_its_unlock_and_neither_takes_nor_leaves_locks() {
+    for wait_mode in [WaitMode::Try, WaitMode::Test] {
+        simulate(|world| async move {
+            let volume = Volume::in_world(world.clone(), MemoryDisk::new()).await;
+            let config = Config { lock_turn: Duration::from_secs(1), ..Config::default() };
+            let (looper, other) = (volume.mount_with(config).await, volume.mount().await);
+            let reader = volume.mount().await;
+            let ino = looper.file(ROOT, "lock", b"").await;
+            world.clock.sleep(Duration::from_secs(60)).await;
+            let mounts = [&looper, &other, &reader];
+            for mount in mounts {
+                mount.find(ROOT, "lock").await.unwrap();
+                mount.fs.open(ino, false).await.unwrap();
+            }
+            let held = || {
+                mounts.map(|mount| {
+                    Vec::from_iter(mount.clerk.all_held().iter().map(|it| (it.span, it.mode)))
+                })
+            };
+            let before = held();
+            loop_until_in_turn(&looper, ino).await;
+            assert_eq!(held()[1..], before[1..]);
+            world.clock.sleep(Duration::from_secs(5)).await;
+            assert_eq!(held(), before, "after the loop");
+
+            loop_until_in_turn(&looper, ino).await;
+            let request = whole_file(ino, 2, Some(Mode::Exclusive));
+            assert_eq!(other.lock(request, wait_mode).await, LockOutcome::Done);
+            world.clock.sleep(Duration::from_millis(100)).await;
+            assert_eq!(held(), before, "after {wait_mode:?}");
+        });
+    }
+}
+
+#[test]
+fn lock_is_free_after_loops_that_were_polled() {
     simulate(|world| async move {
         let volume = Volume::in_world(world.clone(), MemoryDisk::new()).await;
-        let (looper, reader) = (volume.mount_without_loans().await, volume.mount().await);
-        let ino = looper.file(ROOT, "lock", b"").await;
-        for mount in [&looper, &reader] {
+        let mounts = [volume.mount().await, volume.mount().await, volume.mount().await];
+        let ino = mounts[0].file(ROOT, "lock", b"").await;
+        for mount in &mounts {
             mount.find(ROOT, "lock").await.unwrap();
             mount.fs.open(ino, false).await.unwrap();
         }
-        reader.fs.attach_kernel(Arc::new(SlowPages(world.clone(), Duration::from_secs(60))));
-        let began = world.clock.now();
-        for mode in [Some(Mode::Exclusive), None].repeat(100) {
-            let wait_mode = if mode.is_some() { WaitMode::Wait } else { WaitMode::Try };
-            assert_eq!(looper.lock(whole_file(ino, 1, mode), wait_mode).await, LockOutcome::Done);
+        let is_locked = AtomicBool::new(false);
+        let pause = async |micros| world.clock.sleep(Duration::from_micros(micros)).await;
+        let run = async |mount: &Mount, by, wait_mode, count, micros| {
+            for _ in 0..count {
+                let request = whole_file(ino, by, Some(Mode::Exclusive));
+                if mount.lock(request, wait_mode).await == LockOutcome::Done {
+                    assert!(!is_locked.swap(true, Relaxed));
+                    pause(100).await;
+                    is_locked.store(false, Relaxed);
+                    mount.lock(whole_file(ino, by, None), WaitMode::Try).await;
+                }
+                pause(micros).await;
+            }
+        };
+        for round in 0..300 {
+            tokio::join!(
+                run(&mounts[0], 1, WaitMode::Wait, 3 + round % 50, 10),
+                run(&mounts[1], 1, WaitMode::Wait, round % 7 * 10, 10),
+                run(&mounts[round as usize % 3], 2, WaitMode::Try, round % 4, round * 7),
+            );
+            let request = whole_file(ino, 3, Some(Mode::Exclusive));
+            let outcome = mounts[round as usize / 3 % 3].lock(request, WaitMode::Test).await;
+            assert_eq!(outcome, LockOutcome::Done, "round {round}");
+            pause(round % 5 * 100_000).await;
         }
-        let took = world.clock.now().since(began);
-        assert!(took < Duration::from_secs(1), "{took:?}");
     });
 }
 

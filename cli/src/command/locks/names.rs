@@ -66,7 +66,10 @@ impl Names {
             (geometry::LOCK_OPENS, Some(inode)) => {
                 format!("{} (as an open file)", path(inode))
             }
-            (geometry::LOCK_INODES | geometry::LOCK_OPENS, None) => {
+            (fs::internal::LOCK_TURNS, Some(inode)) => {
+                format!("{} (as a lock file)", path(inode))
+            }
+            (geometry::LOCK_INODES | geometry::LOCK_OPENS | fs::internal::LOCK_TURNS, None) => {
                 format!("(inodes of segment {segment})")
             }
             (geometry::LOCK_SPACE, _) => format!("(free space of segment {segment})"),

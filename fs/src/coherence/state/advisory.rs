@@ -86,8 +86,8 @@ impl File {
 pub(crate) struct AdvisoryLocks {
     files: BTreeMap<InodeNo, File>,
     pub turns: Turns,
-    /// Until then, no turn takes the lock of its inode, because the last attempt has timed out.
-    pub next_take: Time,
+    /// The files whose turn lock this mount holds, and is not giving up.
+    pub turn_locks: BTreeSet<InodeNo>,
     /// The number of the last request to the service.
     last_request: u64,
     /// Open files for which this mount has tried to become the sole user, each with the time of the
@@ -116,7 +116,8 @@ impl AdvisoryLocks {
         if self.is_publishing(ino) {
             return Step::Wait(ino);
         }
-        if self.turns.grant(request, wait_mode, control >= Control::Exclusive) {
+        let is_revocable = control >= Control::Exclusive || self.turn_locks.contains(&ino);
+        if self.turns.grant(request, wait_mode, is_revocable) {
             return Step::Reply(LockOutcome::Done);
         }
         // An unlock that the service has not seen would cause a false conflict here, or a false

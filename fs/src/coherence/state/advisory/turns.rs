@@ -129,12 +129,12 @@ impl Turns {
     }
 
     /// Grants a request within its owner's turn, if possible. Any other request of that owner ends
-    /// the turn.
+    /// the turn. So does any request unless the turn `is_revocable`: other mounts can end it.
     pub(crate) fn grant(
         &mut self,
         request: &LockRequest,
         wait_mode: WaitMode,
-        is_exclusive: bool,
+        is_revocable: bool,
     ) -> bool {
         let ino = InodeNo(request.file);
         let Some(Turn { locked, phase, .. }) =
@@ -143,7 +143,7 @@ impl Turns {
             return false;
         };
         let expected = if request.mode.is_some() { *locked } else { ByteRange::WHOLE };
-        let fits = is_exclusive && request.stretch == expected && wait_mode != WaitMode::Test;
+        let fits = is_revocable && request.stretch == expected && wait_mode != WaitMode::Test;
         match (*phase, request.mode) {
             (Phase::Locked, None) if fits => *phase = Phase::Unlocked,
             (Phase::Unlocked, Some(Mode::Exclusive)) if fits => *phase = Phase::Locked,
