@@ -1,6 +1,6 @@
 //! Items for Plumeria's own crates. They are no part of the API.
 
-use blockstore::VirtualDisk;
+use blockstore::{CHUNK, Offset, VirtualDisk};
 use serde::{Deserialize, Serialize};
 use world::World;
 
@@ -8,6 +8,7 @@ pub use crate::{
     coherence::advisory::turn_locks::LOCK_TURNS,
     error::FileError,
     files::{FilePath, Handle, Links, Place, Removal, Target, View, is_outage},
+    fsck::salvage::losses::find_incomplete_files,
     layout::restore_evidence::RestoreEvidence,
     ops::{
         Changes, SETGID, SETUID, STICKY,
@@ -21,9 +22,19 @@ pub use crate::{
     txn::guard::{ExpectedFiles, FileId, Guard, Subject, guarded},
 };
 use crate::{
-    error::Error, fs::Fs, layout::geometry::InodeNo, permissions::User, space::dirty_segments,
+    error::Error,
+    fs::Fs,
+    layout::geometry::{InodeNo, is_file_data},
+    permissions::User,
+    space::dirty_segments,
     types::Attributes,
 };
+
+/// Whether the chunk with this number holds anything but the contents of files.
+#[must_use]
+pub const fn is_metadata_chunk(chunk: u64) -> bool {
+    !is_file_data(Offset(chunk.wrapping_mul(CHUNK)))
+}
 
 /// An attribute like those of [`crate::control`], with an empty value. A directory has it only while
 /// it [is saved](is_saved).

@@ -19,6 +19,8 @@ pub(crate) enum BackupCommand {
     /// After the first backup, only what has changed is read and sent. For that, the backup's
     /// snapshot stays until the next one. An interrupted backup is continued. What the repository has
     /// lost, or what `verify` has found damaged, is sent again, and repairs earlier backups too.
+    ///
+    /// If the volume has lost data, the rest is saved. The command names the files, and exits with 4.
     Create(Create),
     /// List the backups of a repository, in the order in which they were made.
     Ls(List),
@@ -28,9 +30,11 @@ pub(crate) enum BackupCommand {
     ///
     /// It reads what the volume holds, and writes only the difference, while read replicas keep
     /// serving. A volume that holds a backup accepts only a later one of the same data, unless you
-    /// pass --backup and --overwrite. The volume cannot be used until the restore has finished. To restore
+    /// pass --overwrite. The volume cannot be used until the restore has finished. To restore
     /// main of a `plumeria dev` cluster, stop it first.
     Restore(Restore),
+    /// List the files in which the last restore of a volume has left zeros.
+    Losses(ClusterVolume),
     /// Check that backups are complete, and name the files that are damaged. Exits with 4 if any are.
     Verify(Verify),
     /// Remove old backups, and free the space that no other backup uses.
@@ -39,6 +43,21 @@ pub(crate) enum BackupCommand {
     /// each of the latest N periods that have one, in UTC. Only a later, undamaged backup of the
     /// same lineage displaces another. Without a rule, all backups stay.
     Prune(Prune),
+    /// Store the metadata of an old repository twice, as a new one does.
+    ///
+    /// One lost file of the repository then costs only the data in it. Releases up to 0.4.0 refuse an
+    /// upgraded repository. After an interruption, run the command again.
+    Upgrade(Upgrade),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Upgrade {
+    #[command(flatten)]
+    pub(crate) repository: Repository,
+    #[command(flatten)]
+    pub(crate) rate: Rate,
+    #[command(flatten)]
+    pub(crate) wait: Wait,
 }
 
 #[derive(Args, Debug)]

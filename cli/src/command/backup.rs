@@ -7,6 +7,7 @@ mod prune;
 mod report;
 mod repository;
 mod transfer;
+mod upgrade;
 mod verify;
 
 use std::time::Duration;
@@ -37,6 +38,8 @@ pub(crate) async fn run(
         BackupCommand::Restore(it) => Box::pin(transfer::restore(world, it, timeout, output)).await,
         BackupCommand::Verify(it) => Box::pin(verify::run(world, it, timeout, output)).await,
         BackupCommand::Prune(it) => Box::pin(prune::run(world, it, timeout, output)).await,
+        BackupCommand::Losses(it) => Box::pin(damage::show_last(world, it, timeout, output)).await,
+        BackupCommand::Upgrade(it) => Box::pin(upgrade::run(world, it, timeout, output)).await,
     }
 }
 
@@ -81,6 +84,7 @@ async fn ls(world: &World, request: &List, timeout: Duration, output: Output) ->
     let backups: Vec<&Backup> = listing.backups.iter().filter(is_selected).collect();
     let unfinished: Vec<&Backup> = checkpoints.iter().filter(is_selected).collect();
     output.json(&json!({
+        "upgraded": internal::is_upgraded(&repository),
         "unfinished": unfinished.iter().map(|backup| describe(backup)).collect::<Vec<_>>(),
         "backups": backups.iter().map(|backup| describe(backup)).collect::<Vec<_>>(),
         "unreadable": listing.unreadable.iter().map(ToString::to_string).collect::<Vec<_>>(),
@@ -98,7 +102,11 @@ async fn ls(world: &World, request: &List, timeout: Duration, output: Output) ->
         ]
     };
     let header = ["backup", "volume", "cluster", "taken", "kind", "size", "added", "lineage"];
-    output.table(&header, backups.into_iter().map(row).collect());
+    output.table(&header, backups.iter().copied().map(row).collect());
+    for Backup { id, summary, .. } in backups.iter().filter(|it| it.summary.unreadable_bytes > 0) {
+        let size = output::bytes(summary.unreadable_bytes);
+        output.line(&format!("backup {id} lacks {size} that its volume could not read"));
+    }
     for Backup { summary, .. } in unfinished {
         output.line(&format!(
             "an unfinished backup of volume {} has sent {}: `backup create` continues it, and `backup \

@@ -2,15 +2,18 @@
 
 use std::time::Duration;
 
+use backups::internal::LossyRestore;
 use client::failure::{Failure, Kind, Outcome};
 use fs::{
     InodeNo,
     check::{Counts, Finding, Report},
 };
+use runtime::internal::snapshots::Target;
 use server::{
     dev::embedded::Embedded,
     internal::{Check, Checked},
     repair::{self, Repaired, Step},
+    shell::quoted,
 };
 use world::World;
 
@@ -40,6 +43,7 @@ pub(crate) async fn run(world: &World, fsck: &Fsck, timeout: Duration, output: O
         None => check.volume().await?,
     };
     print_report(&checked, None, output);
+    note_lossy_restore(world, fsck, timeout).await;
     verdict(&checked.report, "nothing was repaired; `plumeria fsck --repair` repairs metadata")
 }
 
@@ -57,7 +61,28 @@ async fn repair_and_check(
     let check = Check { world, client, timeout, read_files: fsck.data.then_some(&progress) };
     let checked = check.after_repair(report).await?;
     print_report(&checked, Some(&json), output);
+    note_lossy_restore(world, fsck, timeout).await;
     verdict(&checked.report, "the repair cannot fix that")
+}
+
+/// No check can tell the zeros that a restore has written from data.
+async fn note_lossy_restore(world: &World, fsck: &Fsck, timeout: Duration) {
+    let read = async {
+        let target = Target::open(world, find_client(&fsck.target)?, timeout).await?;
+        Outcome::Ok((LossyRestore::read(&target.connector).await?, target.connector))
+    };
+    match read.await {
+        Ok((Some(LossyRestore { snapshot: Some(snapshot), .. }), connector)) => {
+            output::notice(&format!(
+                "note: the last restore has left zeros in place of lost data: see `plumeria backup losses {} \
+                 --volume {}`. This note ends when you delete the snapshot {snapshot}",
+                quoted(&fsck.target.cluster),
+                connector.volume().name,
+            ));
+        }
+        Ok(_) => {}
+        Err(failure) => tracing::warn!("cannot read the record of the last restore: {failure:#}"),
+    }
 }
 
 fn verdict(report: &Report, remedy: &str) -> Outcome {

@@ -2,13 +2,15 @@
 
 mod damage;
 mod disasters;
+mod losses;
 mod memory;
 
 use std::{fs, path::Path};
 
 use crate::{harness::Cluster, shell::sh};
 
-/// Defines `fails CODE TEXT COMMAND...`, `field KEY` for JSON, and `has_checkpoint`.
+/// Defines `fails CODE TEXT COMMAND...`, `field KEY` for JSON, `has_checkpoint`, and `rot FILES...`, which
+/// alters the text `ROTTEN` wherever it is.
 const PRELUDE: &str = r#"
 export PLUMERIA_BACKUP_KEY_FILE=key XDG_STATE_HOME=$PWD/state
 fails() {
@@ -18,6 +20,14 @@ fails() {
 }
 field() { python3 -c 'import json, sys; print(json.load(sys.stdin)[sys.argv[1]])' "$1"; }
 has_checkpoint() { ls repo/checkpoints/* 2>/dev/null | grep -v new$ && is_empty repo/pending; }
+rot() {
+    python3 -c 'import sys
+for path in sys.argv[1:]:
+    with open(path, "r+b") as file:
+        data, at = file.read(64 << 20), -1
+        while (at := data.find(b"ROTTEN", at + 1)) >= 0:
+            file.seek(at); file.write(b"X")' "$@"
+}
 "#;
 
 fn check(cluster: &Cluster, script: &str) {
@@ -48,7 +58,8 @@ fn damage_is_named_by_path_and_a_wrong_key_is_none() {
             $P backup ls s3://bucket --key-file key
 
         rm repo/config
-        fails 4 'lacks the object config' $P backup ls repo
+        fails 0 'lacks the object config' $P backup ls repo
+        fails 4 'lacks the object config' $P backup prune repo
         fails 2 'wrong key' $P backup init repo --key-file other-key
         $P backup init repo; $P backup verify repo --data --fsck
         fails 2 'no backup of volume typo' $P backup prune repo --volume typo
@@ -153,7 +164,7 @@ fn raw_volume_is_restored() {
 
 /// The archive is made by `scripts/released-data/backup`, and is never regenerated.
 #[test]
-fn repository_of_version_1_is_read_and_extended() {
+fn repository_of_version_1_is_read_extended_and_upgraded() {
     let cluster = Cluster::new();
     let archive = Path::new("tests/released/backup-1.tar.xz");
     fs::copy(archive, cluster.path("archive.tar.xz")).unwrap();
@@ -177,7 +188,18 @@ fn repository_of_version_1_is_read_and_extended() {
         [ $(python3 -c 'import os; print(os.getxattr("mnt2/limited/file", "user.note").decode())') = kept ]
         fails 1 'quota' dd if=/dev/zero of=mnt2/limited/more bs=1M count=4 conv=fsync
         $P umount mnt2
-        $P backup create data repo --volume files
-        $P backup prune repo --keep-last 1; $P backup verify repo --data --fsck"#,
+        fails 0 'backup upgrade repo' $P backup create data repo --volume files
+        cp -a repo old; $P backup prune old --keep-last 1; $P backup verify old --data --fsck
+        grep -x 'version 1' old/config; [ ! -e old/spares ]
+
+        $P backup upgrade repo; grep -x 'version 2' repo/config
+        $P backup upgrade repo | grep 'needs no upgrade'
+        [ $($P backup create data repo --volume files --json | field needs_upgrade) = False ]
+        $P backup prune repo; $P backup verify repo --data --fsck
+        rm -r repo/backups $(cd repo/spares; ls packs/*/* | sed 's,^,repo/,')
+        for expected in trees/*.tar; do
+            $P backup mount repo mnt2 --backup $(basename $expected .tar) --detach
+            tar -C mnt2 --acls --xattrs -df $expected; $P umount mnt2
+        done"#,
     );
 }

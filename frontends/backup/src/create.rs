@@ -4,10 +4,11 @@
 mod copy;
 mod encode;
 mod plan;
+mod reader;
 mod repair;
 mod source;
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, mem::swap, sync::Arc, time::Duration};
 
 use blockstore::{BLOCK, PAGE};
 
@@ -17,6 +18,7 @@ use crate::{
     error::{Error, Result},
     format::{
         ancestry::Point,
+        damage::Damage,
         first_block::FirstBlock,
         manifest::{Manifest, Origin, SnapshotInfo, Summary},
         names::{BackupId, Kind, ManifestName, random},
@@ -52,6 +54,7 @@ pub struct BackupSession {
 /// A finished backup.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
+#[expect(clippy::struct_excessive_bools, reason = "these are independent facts")]
 pub struct Created {
     /// The backup.
     pub backup: Backup,
@@ -67,6 +70,10 @@ pub struct Created {
     pub repaired: Vec<BackupId>,
     /// Their repair has failed. The next backup needs their snapshots to try again.
     pub is_repair_unfinished: bool,
+    /// What the backup lacks, because the volume could not read it.
+    pub unreadable: Damage,
+    /// This or an earlier backup has its metadata only once, until the repository is upgraded.
+    pub lacks_spares: bool,
 }
 
 impl Repository {
@@ -226,8 +233,14 @@ impl BackupSession {
         let name = self.checkpoint.as_ref().map_or_else(first, |it| it.object.name.next(rng));
         let (old, reader) = (self.old_checkpoints.clone(), Arc::clone(&source));
         let mut copier = Copier::new(repository, &self.lock, reader, meter, summary, name, old);
-        let table = copier.run(plan).await?;
+        let mut table = copier.run(plan).await?;
         let mut summary = copier.summary();
+        if table.unreadable.bytes > 0
+            && source.is_unused(&summary.snapshot, &table.unreadable.ranges).await?
+        {
+            swap(&mut table.unreadable, &mut table.unused);
+            swap(&mut summary.unreadable_bytes, &mut summary.unused_bytes);
+        }
         if summary.volume.raw_bytes.is_none() {
             let block = source.read(&summary.snapshot, 0, BLOCK).await;
             summary.first_block = block.ok().and_then(|block| FirstBlock::new(&block));
@@ -236,6 +249,7 @@ impl BackupSession {
 
         summary.size_bytes = table.chunks.iter().map(|it| u64::from(it.pages) * PAGE).sum();
         let name = ManifestName::first(Kind::Backup, BackupId(random(rng)), rng);
+        let unreadable = table.unreadable.clone();
         let object = copier.publish(Manifest { name, summary: summary.clone(), table }).await?;
         if let Err(error) = copier.delete_checkpoints().await {
             tracing::warn!(%error, "cannot delete a checkpoint; the next prune does");
@@ -245,6 +259,8 @@ impl BackupSession {
         {
             tracing::warn!(%error, "this backup stays for as long as an unreadable one does");
         }
+        let earlier = self.listing.backups.iter().map(|it| &it.summary);
+        let lacks_spares = earlier.chain([&summary]).any(|it| !it.has_spares);
         let mut created = Created {
             backup: Backup { id: name.id, summary, object },
             is_incremental,
@@ -253,6 +269,8 @@ impl BackupSession {
             sent_bytes: copier.sent_bytes(),
             repaired: Vec::new(),
             is_repair_unfinished: false,
+            unreadable,
+            lacks_spares,
         };
         let suspects_damage = self.is_full || copier.has_met_damage;
         drop(copier);

@@ -1,6 +1,6 @@
 //! A backup as a read-only virtual disk, on which a file system can be opened.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, ops::Range, sync::Arc};
 
 use async_trait::async_trait;
 use blockstore::{
@@ -14,7 +14,7 @@ use tokio::sync::Semaphore;
 use crate::{
     cache::Cache,
     error::{Error, Result},
-    format::block::BLOCK_BYTES,
+    format::{block::BLOCK_BYTES, damage::Damage},
     image::Image,
     repository::{Backup, Repository},
 };
@@ -51,24 +51,49 @@ impl Repository {
 impl BackupDisk {
     /// Reads a range that is not empty and lies within one chunk.
     async fn read_in_chunk(&self, at: u64, length: u64) -> Result<Bytes> {
-        let (chunk, within) = (at / CHUNK, at % CHUNK);
+        let (chunk, within, manifest) = (at / CHUNK, at % CHUNK, self.image.manifest());
+        if manifest.table.unreadable.overlaps(&(at..at + length)) {
+            return Err(Error::Damaged("the volume could not read this part".to_owned()));
+        }
         let numbers = (within / BLOCK) as u16..(within + length).div_ceil(BLOCK) as u16;
         let numbers: Vec<u16> = numbers.collect();
-        let index = self.image.index(chunk).await?;
+        let index = match (self.image.index(chunk).await, &manifest.summary.first_block) {
+            (Err(Error::Damaged(_)), Some(copy)) if at + length <= BLOCK => {
+                return Ok(Bytes::copy_from_slice(
+                    &copy.to_bytes()[at as usize..][..length as usize],
+                ));
+            }
+            (index, _) => index?,
+        };
         if !numbers.iter().any(|block| index.0.contains_key(block)) {
             return Ok(BytesMut::zeroed(length as usize).freeze());
         }
-        let read = async {
-            let _turn = self.reads.acquire().await;
-            self.image.read(chunk, &numbers).await
-        };
+        let read = |needed| self.read_blocks(chunk, &numbers, needed);
         let blocks = match numbers.len() {
-            1 => self.blocks.get(at / BLOCK, BLOCK_BYTES, read).await?,
-            _ => read.await?,
+            // Only a whole block is cached, but its other pages serve if one is lost.
+            1 => match self.blocks.get(at / BLOCK, BLOCK_BYTES, read(0..u64::MAX)).await {
+                Err(Error::Damaged(_)) => read(at..at + length).await?,
+                cached => cached?,
+            },
+            _ => read(at..at + length).await?,
         };
         let part = blocks.slice((at % BLOCK) as usize..(at % BLOCK + length) as usize);
         // A slice would keep its whole buffer alive in the caller's cache.
         Ok(if part.len() == blocks.len() { part } else { Bytes::copy_from_slice(&part) })
+    }
+
+    /// Fails if a page of the blocks is lost that lies in the `needed` range of the disk.
+    async fn read_blocks(&self, chunk: u64, blocks: &[u16], needed: Range<u64>) -> Result<Bytes> {
+        let _turn = self.reads.acquire().await;
+        let read = self.image.read(chunk, blocks).await?;
+        for lost in read.lost {
+            let mut damage = Damage::default();
+            damage.add_pages(chunk, lost.block, lost.pages);
+            if damage.overlaps(&needed) {
+                return Err(self.image.repository.damage(lost.pack));
+            }
+        }
+        Ok(read.bytes)
     }
 }
 

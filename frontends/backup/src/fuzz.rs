@@ -1,6 +1,7 @@
 //! The decoders of a repository's objects, for fuzzing. They get the plain text of a frame, because
 //! no mutated cipher text is authentic.
 
+use blockstore::PAGE;
 use world::fuzz::Decoder;
 
 use crate::{
@@ -8,25 +9,27 @@ use crate::{
         address,
         ancestry::{Ancestry, Point, RestoreNote},
         block::{self, BLOCK_BYTES},
-        config::{Config, with_checksum},
+        config::{Config, VERSION, with_checksum},
         held,
         index::{Entry, Frame, Index, Location},
         key::Key,
+        losses::Losses,
         manifest::{Chunk, Manifest, Origin, SnapshotInfo, Summary, Table},
-        names::{CheckMarker, DamageMarker, ManifestName, PackId, PendingMarker},
+        names::{CheckMarker, DamageMarker, ManifestName, PackId, PendingMarker, RemovalMarker},
     },
     lock::LockName,
 };
 
 const ID: &str = "0123456789abcdef";
-const PLACE: Location = Location { pack: PackId([7; 16]), offset: 100, length: 50 };
+const PLACE: Location =
+    Location { pack: PackId([7; 16]), offset: 100, length: 50, has_spare: true };
 
 /// The decoders of this crate.
 pub const DECODERS: &[Decoder] = &[
     Decoder {
         name: "repository config",
         decode: config,
-        samples: || vec![Config::new([1; 4], &Key::new(b"key")).encode().into()],
+        samples: || vec![Config::new(VERSION, ID[..8].into(), &Key::new(b"key")).encode().into()],
     },
     Decoder { name: "object name", decode: name, samples: || names().map(Vec::from).into() },
     Decoder {
@@ -45,6 +48,14 @@ pub const DECODERS: &[Decoder] = &[
         samples: || {
             let ancestry = sample_summary().ancestry();
             vec![RestoreNote { backup: ID.to_owned(), ancestry, is_whole: true }.encode()]
+        },
+    },
+    Decoder {
+        name: "list of losses",
+        decode: |input| Losses::decode(input).map(drop),
+        samples: || {
+            let (files, ranges) = (vec!["/file".to_owned()], vec![(0, 4096)]);
+            vec![Losses { files, ranges, ..Losses::default() }.encode(usize::MAX)]
         },
     },
     Decoder {
@@ -75,11 +86,14 @@ fn name(input: &[u8]) -> Option<()> {
     let is_object = PackId::parse(name).is_some() || ManifestName::parse(name).is_some();
     let is_empty_object = LockName::parse(name).is_some() || PendingMarker::parse(name).is_some();
     let is_result = DamageMarker::parse(name).is_some() || CheckMarker::parse(name).is_some();
-    (is_object || is_empty_object || is_result).then_some(())
+    (is_object || is_empty_object || is_result || RemovalMarker::parse(name).is_some())
+        .then_some(())
 }
 
 fn table(input: &[u8]) -> Option<()> {
-    let table = Table::decode(input)?;
+    let whole = || Summary { unreadable_bytes: 0, unused_bytes: 0, ..sample_summary() };
+    let table =
+        Table::decode(input, &sample_summary()).or_else(|| Table::decode(input, &whole()))?;
     for chunk in &table.chunks {
         assert_eq!(table.find(chunk.number), Some(chunk));
         check_index(chunk.number, &sample_index());
@@ -94,7 +108,7 @@ fn check_index(chunk: u64, index: &Index) {
     assert_eq!(last.is_some(), index.page_count() > 0);
 }
 
-fn names() -> [String; 7] {
+fn names() -> [String; 8] {
     [
         format!("backups/{ID}.1.{ID}{ID}"),
         PLACE.pack.to_string(),
@@ -102,6 +116,7 @@ fn names() -> [String; 7] {
         format!("locks/{ID}{ID}.1700000000"),
         format!("locks/{ID}{ID}.1700000000.backup-{ID}.{ID}.42"),
         DamageMarker(PLACE.pack).to_string(),
+        format!("removing/{ID}"),
         CheckMarker { time: 1_700_000_000, next: 7 }.to_string(),
     ]
 }
@@ -121,6 +136,7 @@ fn sample_summary() -> Summary {
     let parent = summary.ancestry();
     summary.ancestry = Some(Ancestry::begin(Point { lineage: 7, ..parent.point }, Some(&parent)));
     summary.earlier.push(ID.to_owned());
+    (summary.unreadable_bytes, summary.unused_bytes) = (2 * PAGE, PAGE);
     summary
 }
 
@@ -129,7 +145,10 @@ fn sample_table() -> Table {
         Chunk { number: 0, pages: 3, index: Some(PLACE) },
         Chunk { number: 9, pages: 0, index: None },
     ];
-    Table { chunks, partial: Some((10, sample_index())) }
+    let mut table = Table { chunks, partial: Some((10, sample_index())), ..Table::default() };
+    table.unreadable.add_pages(0, 1, 0b101);
+    table.unused.add_pages(0, 0, 1);
+    table
 }
 
 fn sample_index() -> Index {

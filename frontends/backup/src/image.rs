@@ -6,7 +6,6 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::{
@@ -19,7 +18,7 @@ use crate::{
         manifest::Manifest,
         names::PackId,
     },
-    pack_reader,
+    pack_reader::{self, Blocks, Spares},
     repository::{Backup, Repository},
 };
 
@@ -56,18 +55,22 @@ impl Image {
         loop {
             let manifest = self.manifest();
             let result = self.index_in(&manifest, chunk).await;
-            if !self.should_retry(&manifest, result.as_ref().err()).await? {
+            if !(matches!(result, Err(Error::Damaged(_))) && self.is_replaced(&manifest).await?) {
                 return result;
             }
         }
     }
 
-    /// Reads blocks of one chunk, and returns them one after another.
-    pub(crate) async fn read(&self, chunk: u64, blocks: &[u16]) -> Result<Bytes> {
+    /// Reads ascending blocks of one chunk. Of damage, only an unreadable index is an error.
+    pub(crate) async fn read(&self, chunk: u64, blocks: &[u16]) -> Result<Blocks> {
         loop {
             let manifest = self.manifest();
             let result = self.read_in(&manifest, chunk, blocks).await;
-            if !self.should_retry(&manifest, result.as_ref().err()).await? {
+            let is_damaged = match &result {
+                Ok(read) => !read.lost.is_empty(),
+                Err(error) => matches!(error, Error::Damaged(_)),
+            };
+            if !(is_damaged && self.is_replaced(&manifest).await?) {
                 return result;
             }
         }
@@ -80,8 +83,8 @@ impl Image {
             return Ok(Arc::default());
         };
         let load = async {
-            let index = pack_reader::read_index(&self.repository, chunk, at).await?;
-            if index.is_none() {
+            let (index, faults) = pack_reader::read_index(&self.repository, chunk, at).await?;
+            if !faults.is_empty() {
                 self.mark(manifest, at.pack).await?;
             }
             index.map(Arc::new).ok_or_else(|| self.repository.damage(at.pack))
@@ -90,20 +93,22 @@ impl Image {
         self.indexes.get(at, (usize::from(entries) + 8) * ENTRY_BYTES, load).await
     }
 
-    async fn read_in(&self, manifest: &Manifest, chunk: u64, blocks: &[u16]) -> Result<Bytes> {
+    async fn read_in(&self, manifest: &Manifest, chunk: u64, blocks: &[u16]) -> Result<Blocks> {
         let index = self.index_in(manifest, chunk).await?;
         let entries = blocks.iter().map(|block| (*block, index.0.get(block).cloned())).collect();
-        let read = pack_reader::read_blocks(&self.repository, chunk, entries).await?;
-        for (_, pack) in &read.damaged {
+        let mut read =
+            pack_reader::read_blocks(&self.repository, chunk, entries, Spares::IfNeeded).await?;
+        for (_, (pack, _)) in &read.faults {
             self.mark(manifest, *pack).await?;
         }
-        match (&read.damaged[..], &manifest.summary.first_block) {
-            ([], _) => Ok(read.bytes),
-            ([(0, _)], Some(copy)) if chunk == 0 && blocks[0] == 0 => {
-                Ok([&copy.to_bytes()[..], &read.bytes[BLOCK_BYTES..]].concat().into())
-            }
-            ([.., (_, pack)], _) => Err(self.repository.damage(pack)),
+        if let Some(copy) = &manifest.summary.first_block
+            && chunk == 0
+            && read.lost.first().is_some_and(|lost| lost.block == 0)
+        {
+            read.lost.remove(0);
+            read.bytes = [&copy.to_bytes()[..], &read.bytes[BLOCK_BYTES..]].concat().into();
         }
+        Ok(read)
     }
 
     /// Marks `pack` as damaged, unless a prune may have deleted it with the manifest that was `used`.
@@ -118,11 +123,8 @@ impl Image {
         Ok(())
     }
 
-    /// Whether `error` is damage, and a prune has replaced the manifest that was `used`.
-    async fn should_retry(&self, used: &Manifest, error: Option<&Error>) -> Result<bool> {
-        if !matches!(error, Some(Error::Damaged(_))) {
-            return Ok(false);
-        }
+    /// Whether a prune or a repair has replaced the manifest that was `used`.
+    async fn is_replaced(&self, used: &Manifest) -> Result<bool> {
         let _reloading = self.reloading.lock().await;
         if self.manifest().name != used.name {
             return Ok(true);

@@ -8,9 +8,13 @@ use crate::{
 };
 pub use crate::{
     compare::{Candidate, differences},
-    format::ancestry::{Ancestry, Point, RestoreNote},
+    format::{
+        ancestry::{Ancestry, Point, RestoreNote},
+        losses::Losses,
+    },
     key_file::read_key_candidates,
     lineage::{Descent, Newest, newest},
+    prune::upgrade::{Upgraded, upgrade},
 };
 
 /// The place of a backup among the others.
@@ -23,6 +27,12 @@ pub fn ancestry(summary: &Summary) -> Ancestry {
 #[must_use]
 pub const fn has_first_block(summary: &Summary) -> bool {
     summary.first_block.is_some()
+}
+
+/// Whether the repository has the current version.
+#[must_use]
+pub const fn is_upgraded(repository: &Repository) -> bool {
+    repository.is_upgraded
 }
 
 /// The backups that were finished when `session` got its lock.

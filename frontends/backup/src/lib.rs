@@ -10,7 +10,7 @@
 //! | `store` | Objects in a directory or on S3 |
 //! | `repository` | The key check, and the list of manifests |
 //! | `lock` | Keeps prunes and backups apart, and confirms their manifests |
-//! | `pack_writer`, `pack_reader` | Frames in packs |
+//! | `pack_writer`, `pack_reader`, `packs` | Frames in packs and their spares |
 //! | `create` | Makes a backup, and repairs earlier ones |
 //! | `image`, `disk`, `compare`, `restore` | Read one backup |
 //! | `scan`, `lineage`, `verify`, `retention`, `prune` | Work on all backups |
@@ -20,7 +20,6 @@ pub mod bug;
 mod cache;
 mod compare;
 mod create;
-mod damage;
 mod disk;
 mod error;
 mod format;
@@ -36,6 +35,7 @@ mod lock;
 mod meter;
 mod pack_reader;
 mod pack_writer;
+mod packs;
 mod prune;
 mod repository;
 mod restore;
@@ -49,8 +49,8 @@ mod tests;
 mod verify;
 
 pub use create::{BackupSession, Created, Source};
-pub use damage::Damage;
 pub use error::Error;
+pub use format::damage::Damage;
 pub use format::{
     key::Key,
     manifest::{Origin, SnapshotInfo, Summary},

@@ -99,6 +99,9 @@ impl Lock {
         purpose: Purpose,
         wait: Duration,
     ) -> Result<Self> {
+        if let Some(damage) = &repository.config_damage {
+            return Err(Error::Damaged(damage.to_string()));
+        }
         let (world, process) = (&repository.world, Process::current(repository.world.rng()));
         let (deadline, mut backoff) = (world.clock.now() + wait, BACKOFF);
         loop {
@@ -137,15 +140,18 @@ impl Lock {
         let (store, time) = (&self.repository.store, self.repository.world.clock.wall().seconds);
         let marker = PendingMarker { manifest: manifest.name, time }.to_string();
         store.put(&marker, Bytes::new()).await?;
+        let has_spare = manifest.has_spare();
         let object = self.repository.save(manifest).await?;
         let checked = self.check().await;
         if matches!(checked, Err(Error::LockLost)) {
             // Otherwise a prune deletes it. The marker stays, in case an earlier attempt arrives.
-            let _ = store.delete(&object.name.to_string()).await;
+            let _ = self.repository.delete_manifest(object.name).await;
         }
         checked?;
         store.delete(&marker).await?;
-        let is_listed = self.repository.manifest_objects(object.name.kind).await?.contains(&object);
+        let folder = self.repository.folder(object.name.kind).await?;
+        let is_listed = folder.confirmed.contains(&object)
+            && folder.with_spare.contains(&object.name) == has_spare;
         // A prune that has seen the marker may delete the manifest.
         self.check().await?;
         if is_listed { Ok(object) } else { Err(self.repository.has_lost(object.name)) }

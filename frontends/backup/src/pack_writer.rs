@@ -1,6 +1,6 @@
 //! Seals frames into packs, and uploads the packs in the background.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use world::buffer::ALIGNMENT;
@@ -10,11 +10,11 @@ use crate::{
     format::{
         index::{Index, Location},
         key::{Cipher, Content},
-        names::{PackId, random},
+        names::{Instance, PackId, random},
     },
     meter::Meter,
+    packs::Packs,
     repository::Repository,
-    scan::Packs,
     task::{self, Running},
 };
 
@@ -23,6 +23,14 @@ const PACK_BYTES: usize = if cfg!(test) { 64 << 10 } else { 16 << 20 };
 /// More than the largest frame and the alignment.
 const PACK_HEADROOM_BYTES: usize = 256 << 10;
 const MAX_CONCURRENT_UPLOADS: usize = 4;
+
+/// The frames that share packs.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Class {
+    /// Apart from the pages, the indexes can be read with few requests.
+    is_index: bool,
+    has_spare: bool,
+}
 
 struct OpenPack {
     id: PackId,
@@ -50,13 +58,12 @@ impl OpenPack {
 pub(crate) struct PackWriter {
     repository: Repository,
     meter: Meter,
-    /// The packs for pages and for indexes. Apart, the indexes can be read with few requests.
-    open: [Option<OpenPack>; 2],
+    open: BTreeMap<Class, OpenPack>,
     /// Each returns its buffer.
     uploads: VecDeque<Running<Bytes>>,
     /// The buffers of finished uploads. Fresh memory costs more than the copy that fills it.
     idle_buffers: Vec<Vec<u8>>,
-    /// The size of all frames so far.
+    /// The size of all frames so far, with their spares.
     pub(crate) written_bytes: u64,
     /// The packs whose uploads have begun since the caller last cleared this, each as one frame.
     pub(crate) written_packs: Vec<Location>,
@@ -67,7 +74,7 @@ impl PackWriter {
         Self {
             repository: repository.clone(),
             meter: meter.clone(),
-            open: [None, None],
+            open: BTreeMap::new(),
             uploads: VecDeque::new(),
             idle_buffers: Vec::new(),
             written_bytes: 0,
@@ -76,32 +83,43 @@ impl PackWriter {
     }
 
     /// Adds a frame. It is durable after [`Self::flush`].
-    pub(crate) async fn append(&mut self, content: Content, plain: &[u8]) -> Result<Location> {
-        let (repository, slot) =
-            (&self.repository, usize::from(matches!(content, Content::Index { .. })));
-        let pack = self.open[slot].get_or_insert_with(|| {
+    pub(crate) async fn append(
+        &mut self,
+        content: Content,
+        plain: &[u8],
+        has_spare: bool,
+    ) -> Result<Location> {
+        let class = Class { is_index: matches!(content, Content::Index { .. }), has_spare };
+        let repository = &self.repository;
+        let pack = self.open.entry(class).or_insert_with(|| {
             OpenPack::new(repository, self.idle_buffers.pop().unwrap_or_default())
         });
         let offset = pack.len();
         pack.cipher.seal_at(offset, content, plain, &mut pack.buffer);
-        let (end, id) = (pack.len(), pack.id);
-        let location = Location { pack: id, offset: offset as u32, length: (end - offset) as u32 };
-        self.written_bytes += u64::from(location.length);
-        self.meter.throttle(&repository.world, location.length.into()).await;
+        let (end, length) = (pack.len(), (pack.len() - offset) as u32);
+        let location = Location { pack: pack.id, offset: offset as u32, length, has_spare };
+        let bytes = u64::from(length) * Instance::all(has_spare).len() as u64;
+        self.written_bytes += bytes;
+        self.meter.throttle(&repository.world, bytes).await;
         if end >= PACK_BYTES {
-            self.upload(slot).await?;
+            self.upload(class).await?;
         }
         Ok(location)
     }
 
-    pub(crate) async fn append_index(&mut self, chunk: u64, index: &Index) -> Result<Location> {
-        self.append(Content::Index { chunk }, &index.compress()).await
+    pub(crate) async fn append_index(
+        &mut self,
+        chunk: u64,
+        index: &Index,
+        has_spare: bool,
+    ) -> Result<Location> {
+        self.append(Content::Index { chunk }, &index.compress(), has_spare).await
     }
 
     /// Ends the open packs, and waits until all packs are stored.
     pub(crate) async fn flush(&mut self) -> Result<()> {
-        for slot in 0..self.open.len() {
-            self.upload(slot).await?;
+        while let Some(class) = self.open.keys().next().copied() {
+            self.upload(class).await?;
         }
         self.wait_for_uploads(0).await
     }
@@ -114,8 +132,8 @@ impl PackWriter {
             return Ok(None);
         }
         let packs = Packs::list(&self.repository, drop).await?;
-        match self.written_packs.iter().find(|whole| packs.holding(**whole).is_none()) {
-            Some(lost) => Err(self.repository.has_lost(lost.pack)),
+        match self.written_packs.iter().find_map(|whole| packs.lacking(*whole).next()) {
+            Some((pack, instance)) => Err(self.repository.has_lost(instance.name(pack))),
             None => Ok(Some(packs)),
         }
     }
@@ -125,17 +143,22 @@ impl PackWriter {
         while self.wait_for_uploads(0).await.is_err() {}
     }
 
-    async fn upload(&mut self, slot: usize) -> Result<()> {
-        let Some(OpenPack { id, buffer, start, .. }) = self.open[slot].take() else {
+    async fn upload(&mut self, class: Class) -> Result<()> {
+        let Some(OpenPack { id, buffer, start, .. }) = self.open.remove(&class) else {
             return Ok(());
         };
         self.wait_for_uploads(MAX_CONCURRENT_UPLOADS - 1).await?;
         let length = (buffer.len() - start) as u32;
         let (store, buffer) = (self.repository.store.clone(), Bytes::from(buffer));
-        let upload =
-            async move { store.put(&id.to_string(), buffer.slice(start..)).await.map(|()| buffer) };
+        let has_spare = class.has_spare;
+        let upload = async move {
+            for instance in Instance::all(has_spare) {
+                store.put(&instance.name(id), buffer.slice(start..)).await?;
+            }
+            Ok(buffer)
+        };
         self.uploads.push_back(task::spawn(&self.repository.world, upload));
-        self.written_packs.push(Location { pack: id, offset: 0, length });
+        self.written_packs.push(Location { pack: id, offset: 0, length, has_spare });
         Ok(())
     }
 

@@ -8,24 +8,29 @@ mod plan;
 mod repack;
 mod revisions;
 mod unfinished;
+pub(crate) mod upgrade;
 
 use std::{collections::BTreeSet, time::Duration};
 
+use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
-use self::plan::Plan;
+use self::{plan::Plan, repack::Goal};
 use crate::{
     error::{Error, Result},
     format::{
         manifest::Summary,
-        names::{BackupId, Kind, ManifestName, PENDING, PackId, PendingMarker},
+        names::{
+            BackupId, Instance, Kind, ManifestName, PENDING, PackId, PendingMarker, REMOVING,
+            RemovalMarker,
+        },
     },
     lock::{Lock, Purpose},
     meter::Meter,
+    packs::Packs,
     repository::{Backup, Repository},
     retention::Retention,
-    scan::Packs,
-    store::TEMPORARY_SUFFIX,
+    store::{Object, TEMPORARY_SUFFIX},
 };
 
 /// Limit on the data that one prune copies.
@@ -64,7 +69,7 @@ pub struct Pruned {
     pub removed: Vec<BackupId>,
     /// By how much the packs have shrunk.
     pub freed_bytes: u64,
-    /// The data that was copied out of packs that were mostly unused.
+    /// The data that was copied out of packs that were mostly unused, or had lost their spares.
     pub repacked_bytes: u64,
     /// The damaged backups that remain. `kept` lacks those whose summaries are unreadable.
     pub damaged: Vec<BackupId>,
@@ -107,8 +112,9 @@ impl Repository {
         let sparse = repack::select(&packs, &pinned, MAX_REPACKED_BYTES);
         for pack in packs.listed.iter().filter(|it| it.used == 0 || sparse.contains(&it.id)) {
             if !pinned.contains(&pack.id) {
-                pruned.freed_bytes += u64::from(pack.size - pack.used);
-                pruned.repacked_bytes += u64::from(pack.used);
+                let objects = packs.objects(*pack).count() as u64;
+                pruned.freed_bytes += objects * u64::from(pack.size - pack.used);
+                pruned.repacked_bytes += objects * u64::from(pack.used);
             }
         }
         Ok(pruned)
@@ -167,9 +173,9 @@ impl PruneSession {
         let mut temporary = Vec::new();
         let mut packs = Packs::list(repository, |name| temporary.push(name)).await?;
         revisions::settle(repository, &self.lock, &packs, meter).await?;
-        let Plan { kept, removed, damaged, manifests, other_manifests, held, pinned } =
+        let Plan { kept, removed, damaged, manifests, other_manifests, held, pinned, weak } =
             Plan::new(repository, request, &mut packs, meter).await?;
-        let sparse = repack::select(&packs, &pinned, limit);
+        let emptied = &repack::select(&packs, &pinned, limit) | &weak;
         (pruned.kept, pruned.damaged) = (kept, damaged);
         pruned.removed.extend(removed);
 
@@ -177,19 +183,24 @@ impl PruneSession {
         self.delete_manifests(&marked, &pruned.removed, temporary).await?;
         // Before anything is written, because the storage may be full.
         pruned.freed_bytes += self.sweep(&mut packs, &pinned).await?;
-        repository.delete_markers(packs.suspects.difference(&pinned).copied().collect()).await;
+        let in_use = &pinned | &weak;
+        repository.delete_markers(packs.suspects.difference(&in_use).copied().collect()).await;
         held.store(repository).await;
-        if sparse.is_empty() {
+        if emptied.is_empty() {
             return Ok(Repacking::NotNeeded);
         }
-        let repacked = repack::run(repository, &self.lock, manifests, &mut packs, &sparse, meter);
+        let goal = Goal::Empty(&emptied);
+        let repacked = repack::run(repository, &self.lock, manifests, &mut packs, goal, meter);
         let written = match repacked.await {
             Err(Error::Storage(cause)) => return Ok(Repacking::Failed(cause)),
             written => written?,
         };
         pruned.repacked_bytes += written;
         pruned.freed_bytes += self.sweep(&mut packs, &pinned).await?.saturating_sub(written);
-        Ok(Repacking::Done)
+        let is_gone = |pack: &&PackId| !pinned.contains(pack) && packs.position(**pack).is_none();
+        let replaced = weak.intersection(&packs.suspects).filter(is_gone);
+        repository.delete_markers(replaced.copied().collect()).await;
+        Ok(if written > 0 { Repacking::Done } else { Repacking::NotNeeded })
     }
 
     /// Releases the lock.
@@ -206,8 +217,10 @@ impl PruneSession {
         mut others: Vec<String>,
     ) -> Result<()> {
         let (repository, mut names, mut unseen) = (&self.repository, Vec::new(), None);
+        let mut with_spare = BTreeSet::new();
         for kind in [Kind::Backup, Kind::Checkpoint] {
             let folder = repository.folder(kind).await?;
+            with_spare.extend(folder.with_spare.iter().map(|name| name.id));
             for name in folder.confirmed.iter().map(|object| object.name) {
                 if kind == Kind::Backup && !marked.contains(&name) && !removed.contains(&name.id) {
                     unseen = Some(name);
@@ -233,11 +246,24 @@ impl PruneSession {
             return Err(Error::Storage(message));
         }
         names.retain(|name| !marked.contains(name));
-        self.delete_all(names.iter().map(ManifestName::to_string).collect()).await?;
+        // A marker only keeps checks from reporting the lone object that a kill can leave.
+        for id in removed.iter().filter(|id| with_spare.contains(id)) {
+            let _ = repository.store.put(&RemovalMarker(*id).to_string(), Bytes::new()).await;
+        }
+        let objects = |name: &ManifestName| {
+            name.kind.instances().iter().map(|it| it.name(name)).collect::<Vec<_>>()
+        };
+        self.delete_all(names.iter().flat_map(objects).collect()).await?;
+        for Object { name, .. } in repository.store.list(REMOVING).await? {
+            let is_marker = RemovalMarker::parse(&name).is_some();
+            (if is_marker { &mut expired_markers } else { &mut others }).push(name);
+        }
         let is_own = |name: &str| {
+            let (_, name) = Instance::split(name);
             PackId::parse(name).is_some()
                 || ManifestName::parse(name).is_some()
                 || PendingMarker::parse(name).is_some()
+                || RemovalMarker::parse(name).is_some()
         };
         others.retain(|name| name.strip_suffix(TEMPORARY_SUFFIX).is_some_and(is_own));
         others.append(&mut expired_markers);
@@ -249,11 +275,18 @@ impl PruneSession {
         self.lock.check().await?;
         let unused =
             packs.listed.extract_if(.., |pack| pack.used == 0 && !pinned.contains(&pack.id));
-        let unused: Vec<_> = unused.collect();
+        let (unused, mut freed_bytes) = (unused.collect::<Vec<_>>(), 0);
         for some in unused.chunks(1000) {
-            self.delete_all(some.iter().map(|pack| pack.id.to_string()).collect()).await?;
+            let mut names = Vec::new();
+            for pack in some {
+                for (instance, size) in packs.objects(*pack) {
+                    names.push(instance.name(pack.id));
+                    freed_bytes += u64::from(size);
+                }
+            }
+            self.delete_all(names).await?;
         }
-        Ok(unused.iter().map(|pack| u64::from(pack.size)).sum())
+        Ok(freed_bytes)
     }
 
     async fn delete_all(&self, names: Vec<String>) -> Result<()> {

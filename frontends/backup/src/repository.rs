@@ -1,34 +1,29 @@
 //! An open repository, and its manifests.
 
 mod folder;
+mod open;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
-    path::Path,
     sync::Arc,
 };
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use world::{World, internal::hex};
+use world::World;
 
 pub(crate) use self::folder::Folder;
+pub use self::open::Initialized;
 use crate::{
     error::{Error, Result},
     format::{
-        config::{Config, Unusable, VERSION},
         key::Key,
         manifest::{Manifest, SUMMARY_BYTES, Summary, open_summary},
-        names::{
-            BackupId, CHECKS, CONFIG, DAMAGED, DamageMarker, Kind, LOCKS, ManifestName, PackId,
-            random,
-        },
+        names::{BackupId, DamageMarker, Instance, Kind, ManifestName, PackId},
     },
-    key_file,
-    store::{Place, Store},
+    store::Store,
 };
 
-const MAX_CONFIG_BYTES: u64 = 4096;
 const MAX_CONCURRENT_SUMMARIES: usize = 16;
 /// How often a manifest is looked for while prunes keep replacing it.
 const MAX_LOOKUPS: usize = 5;
@@ -40,17 +35,10 @@ pub struct Repository {
     pub(crate) store: Store,
     pub(crate) key: Arc<Key>,
     id: Arc<str>,
-}
-
-/// What [`Repository::init`] has done.
-#[non_exhaustive]
-pub struct Initialized {
-    /// The repository.
-    pub repository: Repository,
-    /// The key file was created.
-    pub is_key_new: bool,
-    /// The number of backups that were there, but lacked the object `config`.
-    pub found_backups: usize,
+    /// It has version 2: new backups get spares, and may be incomplete.
+    pub(crate) is_upgraded: bool,
+    /// Why the object `config` is unusable. Nothing may be changed without it.
+    pub(crate) config_damage: Option<Arc<str>>,
 }
 
 /// A backup in a listing.
@@ -82,86 +70,6 @@ pub(crate) struct ManifestObject {
 }
 
 impl Repository {
-    /// Creates a repository, and the key file if it does not exist.
-    ///
-    /// # Errors
-    /// If `place` has a repository already, or it or the key file cannot be written.
-    pub async fn init(world: &World, place: &Place, key_file: &Path) -> Result<Initialized> {
-        let store = Store::open(world, place)?;
-        if store.get_range(CONFIG, 0..MAX_CONFIG_BYTES).await?.is_some() {
-            return Err(Error::Invalid(format!(
-                "{store} is a repository already, or has another file named {CONFIG}: choose \
-                 another place"
-            )));
-        }
-        let found_backups = store.list(Kind::Backup.folder()).await?.len();
-        let (key, is_key_new) = match found_backups {
-            0 => key_file::read_or_create(world, key_file)?,
-            _ => (key_file::read_key(world, key_file)?, false),
-        };
-        let mut config = Config::new(random(world.rng()), &key);
-        let mut repository = Self::new(world, store, key, &config);
-        if found_backups > 0 {
-            let backups = repository.list().await?.backups;
-            if backups.is_empty() {
-                return Err(Error::WrongKey(repository.to_string()));
-            }
-            // The clusters know the repository by its ID.
-            let mut ids =
-                backups.iter().filter_map(|it| hex::decode(it.summary.repository.as_ref()?));
-            if let Some(id) = ids.next_back() {
-                config = Config::new(id, &repository.key);
-                repository.id = config.id.as_str().into();
-            }
-        }
-        if let Some(directory) = place.directory() {
-            // A full disk has no space for a directory, and `prune` must still get its lock.
-            for folder in [LOCKS, DAMAGED, CHECKS] {
-                create_directories(world, &directory.join(folder)).map_err(|error| {
-                    Error::Storage(format!("cannot create {repository}: {error}"))
-                })?;
-            }
-        }
-        repository.store.put(CONFIG, config.encode().into()).await?;
-        Ok(Initialized { repository, is_key_new, found_backups })
-    }
-
-    /// Opens a repository. Writes nothing.
-    ///
-    /// # Errors
-    /// If there is none at `place`, a later release has written it, or the key is wrong.
-    pub async fn open(world: &World, place: &Place, key: Key) -> Result<Self> {
-        Self::on_store(world, Store::open(world, place)?, key).await
-    }
-
-    pub(crate) async fn on_store(world: &World, store: Store, key: Key) -> Result<Self> {
-        let remedy = "`plumeria backup init` with the same key file writes it again";
-        let Some(bytes) = store.get_range(CONFIG, 0..MAX_CONFIG_BYTES).await? else {
-            if store.list(Kind::Backup.folder()).await?.is_empty() {
-                return Err(Error::Invalid(format!(
-                    "{store} is no backup repository: `plumeria backup init` creates one"
-                )));
-            }
-            return Err(Error::Damaged(format!("{store} lacks the object {CONFIG}: {remedy}")));
-        };
-        match Config::decode(&bytes) {
-            Ok(config) if config.accepts(&key) => Ok(Self::new(world, store, key, &config)),
-            Ok(_) => Err(Error::WrongKey(store.to_string())),
-            Err(Unusable::Version(version)) => Err(Error::Invalid(format!(
-                "{store} has format version {version}, and this release knows version {VERSION}: \
-                 upgrade Plumeria"
-            ))),
-            Err(Unusable::Damaged) => Err(Error::Damaged(format!(
-                "{CONFIG} in {store} is damaged, or another program's. If this is a repository, \
-                 remove that object, and {remedy}"
-            ))),
-        }
-    }
-
-    pub(crate) fn new(world: &World, store: Store, key: Key, config: &Config) -> Self {
-        Self { world: world.clone(), store, key: Arc::new(key), id: config.id.as_str().into() }
-    }
-
     /// Eight hexadecimal digits that tell this repository from others.
     #[must_use]
     pub fn id(&self) -> &str {
@@ -203,10 +111,17 @@ impl Repository {
         mut object: ManifestObject,
     ) -> Result<Option<(ManifestObject, Option<Summary>)>> {
         for _ in 0..MAX_LOOKUPS {
-            let name = object.name;
-            if let Some(start) = self.store.get_range(&name.to_string(), 0..SUMMARY_BYTES).await? {
-                let summary = open_summary(&self.key, name, &start);
-                return Ok(Some((object, summary.map(|(summary, _)| summary))));
+            let (name, mut exists) = (object.name, false);
+            for instance in name.kind.instances() {
+                let start = self.store.get_range(&instance.name(name), 0..SUMMARY_BYTES).await?;
+                exists |= start.is_some();
+                if let Some((summary, _)) = start.and_then(|it| open_summary(&self.key, name, &it))
+                {
+                    return Ok(Some((object, Some(summary))));
+                }
+            }
+            if exists {
+                return Ok(Some((object, None)));
             }
             match self.find(name).await? {
                 Some(found) => object = found,
@@ -231,23 +146,64 @@ impl Repository {
     /// Reads a manifest, or the revision that has replaced it.
     pub(crate) async fn load(&self, mut object: ManifestObject) -> Result<Manifest> {
         for _ in 0..MAX_LOOKUPS {
-            let name = object.name;
-            if let Some(bytes) = self.store.get(&name.to_string(), object.size).await? {
-                let key = Arc::clone(&self.key);
-                let opened = self.world.blocking(move || Manifest::open(&key, name, &bytes)).await;
-                return opened.ok_or_else(|| self.damage(name));
+            let (name, mut exists) = (object.name, false);
+            for instance in name.kind.instances() {
+                match self.load_instance(object, *instance).await {
+                    Ok(Some(manifest)) => return Ok(manifest),
+                    Ok(None) => {}
+                    Err(Error::Damaged(_)) => exists = true,
+                    Err(error) => return Err(error),
+                }
+            }
+            if exists {
+                return Err(self.damage(name));
             }
             object = self.find(name).await?.ok_or_else(|| Error::Removed(name.id.to_string()))?;
         }
         Err(self.keeps_changing(object.name))
     }
 
+    /// Returns `None` if the object does not exist.
+    async fn load_instance(
+        &self,
+        ManifestObject { name, size }: ManifestObject,
+        instance: Instance,
+    ) -> Result<Option<Manifest>> {
+        let Some(bytes) = self.store.get(&instance.name(name), size).await? else {
+            return Ok(None);
+        };
+        let key = Arc::clone(&self.key);
+        let opened = self.world.blocking(move || Manifest::open(&key, name, &bytes)).await;
+        opened.map(Some).ok_or_else(|| self.damage(name))
+    }
+
+    /// The names of the missing and the damaged objects of a manifest that has a spare.
+    pub(crate) async fn faulty_objects(&self, object: ManifestObject) -> Result<Vec<String>> {
+        let mut names = Vec::new();
+        for instance in Instance::all(true) {
+            match self.load_instance(object, *instance).await {
+                Ok(Some(_)) => {}
+                Ok(None) | Err(Error::Damaged(_)) => names.push(instance.name(object.name)),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(names)
+    }
+
     pub(crate) async fn save(&self, manifest: Manifest) -> Result<ManifestObject> {
-        let (name, key) = (manifest.name, Arc::clone(&self.key));
-        let bytes = self.world.blocking(move || manifest.seal(&key)).await;
-        let size = bytes.len() as u64;
-        self.store.put(&name.to_string(), bytes.into()).await?;
-        Ok(ManifestObject { name, size })
+        let (name, has_spare, key) = (manifest.name, manifest.has_spare(), Arc::clone(&self.key));
+        let bytes = bytes::Bytes::from(self.world.blocking(move || manifest.seal(&key)).await);
+        for instance in Instance::all(has_spare) {
+            self.store.put(&instance.name(name), bytes.clone()).await?;
+        }
+        Ok(ManifestObject { name, size: bytes.len() as u64 })
+    }
+
+    pub(crate) async fn delete_manifest(&self, name: ManifestName) -> Result<()> {
+        for instance in name.kind.instances() {
+            self.store.delete(&instance.name(name)).await?;
+        }
+        Ok(())
     }
 
     pub(crate) fn damage(&self, object: impl fmt::Display) -> Error {
@@ -311,14 +267,6 @@ pub(crate) fn current(objects: &[ManifestObject]) -> Vec<ManifestObject> {
     sorted.sort_by_key(|object| object.name);
     let by_id: BTreeMap<_, _> = sorted.into_iter().map(|it| (it.name.id, it)).collect();
     by_id.into_values().collect()
-}
-
-/// Creates `path` and its parents durably.
-fn create_directories(world: &World, path: &Path) -> std::io::Result<()> {
-    let path = std::path::absolute(path)?;
-    let missing = path.ancestors().take_while(|folder| !world.disk.exists(folder)).count();
-    world.disk.create_dir_all(&path)?;
-    path.ancestors().skip(1).take(missing).try_for_each(|folder| world.disk.sync_dir(folder))
 }
 
 impl Listing {

@@ -9,16 +9,17 @@ use futures_util::{StreamExt as _, TryStreamExt as _, future::try_join_all, stre
 
 use crate::{
     block_set::BlockSet,
-    damage::Damage,
     error::{Error, Result},
     format::{
         BLOCKS_PER_CHUNK, address,
         block::{BLOCK_BYTES, PAGE_BYTES, pages_in},
+        chunk_range,
+        damage::Damage,
         index::{Entry, Index},
     },
     image::Image,
     meter::{Meter, Step},
-    pack_reader::BATCH_BLOCKS,
+    pack_reader::{BATCH_BLOCKS, Lost},
     repository::{Backup, Repository},
     task,
 };
@@ -88,8 +89,8 @@ struct Batch {
     /// The size of the frames of those blocks.
     fetched_bytes: u64,
     discards: Vec<Range<u64>>,
-    /// The blocks that could not be read.
-    lost: BlockSet,
+    /// The pages that could not be read.
+    lost: Damage,
     is_last: bool,
 }
 
@@ -107,6 +108,10 @@ impl Repository {
         meter: &Meter,
     ) -> Result<Restored> {
         let TargetState { base, differences, resume_at, accepts_loss } = state;
+        if backup.summary.unreadable_bytes > 0 && !accepts_loss {
+            let cause = "its volume could not read all of its data";
+            return Err(Error::Damaged(format!("backup {} is incomplete: {cause}", backup.id)));
+        }
         let image = Image::open(self, backup).await?;
         let base = match base {
             Some(base) => Some(Image::open(self, &base).await?),
@@ -173,7 +178,7 @@ impl Restorer {
             restored.written_bytes += batch.written_bytes;
             restored.discarded_bytes +=
                 batch.discards.iter().map(|it| it.end - it.start).sum::<u64>();
-            restored.lost.add(batch.chunk, &batch.lost);
+            restored.lost.merge(&batch.lost.ranges);
             self.meter.progress.advance(batch.written_bytes);
             if batch.is_last && restored.written_bytes - saved_bytes >= SAVE_INTERVAL_BYTES {
                 self.target.save_progress((batch.chunk + 1).saturating_mul(CHUNK)).await?;
@@ -186,6 +191,7 @@ impl Restorer {
         {
             self.target.write(0, copy.to_bytes().into()).await?;
         }
+        restored.lost.merge(&self.image.manifest().table.unreadable.ranges);
         Ok(restored)
     }
 
@@ -204,7 +210,11 @@ impl Restorer {
             }
         }
         let mut batches = plan_chunk(chunk, &old, &new, &unknown);
-        batches.extend(is_lost.then(|| Batch { chunk, lost: BlockSet::Full, ..Batch::default() }));
+        if is_lost {
+            let mut batch = Batch { chunk, ..Batch::default() };
+            batch.lost.add(chunk_range(chunk));
+            batches.push(batch);
+        }
         if let Some(last) = batches.last_mut() {
             last.is_last = true;
         }
@@ -218,9 +228,7 @@ impl Restorer {
         }
         if !batch.writes.is_empty() {
             self.meter.throttle(&self.image.repository.world, batch.fetched_bytes).await;
-            let blocks: Vec<u16> = batch.writes.iter().map(|(block, _)| *block).collect();
-            let (bytes, lost) = self.read(batch.chunk, &blocks).await?;
-            batch.lost = lost;
+            let bytes = self.read(&mut batch).await?;
             for (offset, part) in runs(&batch) {
                 // The target may keep a write until its next flush, and counts only its length.
                 let pages = match part.len() == bytes.len() {
@@ -234,21 +242,18 @@ impl Restorer {
         Ok(batch)
     }
 
-    /// Also returns the blocks that were replaced by zeros.
-    async fn read(&self, chunk: u64, blocks: &[u16]) -> Result<(Bytes, BlockSet)> {
-        match self.image.read(chunk, blocks).await {
-            Err(Error::Damaged(_)) if self.accepts_loss => {}
-            read => return Ok((read?, BlockSet::Empty)),
-        }
-        let (mut bytes, mut lost) = (Vec::new(), Vec::new());
-        for (slot, block) in blocks.iter().enumerate() {
-            match self.image.read(chunk, &[*block]).await {
-                Err(Error::Damaged(_)) => lost.push(*block),
-                read => bytes.extend_from_slice(&read?),
+    /// Reads the blocks of `batch`, and notes which of its pages were replaced by zeros.
+    async fn read(&self, batch: &mut Batch) -> Result<Bytes> {
+        let blocks: Vec<u16> = batch.writes.iter().map(|(block, _)| *block).collect();
+        let read = self.image.read(batch.chunk, &blocks).await?;
+        for Lost { block, pages, pack } in read.lost {
+            let written = batch.writes.iter().find(|it| it.0 == block).map_or(0, |it| it.1);
+            if pages & written != 0 && !self.accepts_loss {
+                return Err(self.image.repository.damage(pack));
             }
-            bytes.resize((slot + 1) * BLOCK_BYTES, 0);
+            batch.lost.add_pages(batch.chunk, block, pages & written);
         }
-        Ok((bytes.into(), lost.into_iter().collect()))
+        Ok(read.bytes)
     }
 }
 

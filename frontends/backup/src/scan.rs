@@ -13,14 +13,13 @@ use futures_util::{
 use crate::{
     error::{Error, Result},
     format::{
-        index::{Entry, Index, Location},
+        index::{Index, Location},
+        key::Content,
         manifest::Table,
-        names::{DAMAGED, DamageMarker, PACKS, PackId},
+        names::PackObject,
     },
-    meter::{Meter, Step},
-    pack_reader,
+    pack_reader::{Frames, Spares},
     repository::{ManifestObject, Repository},
-    store::Object,
     task,
 };
 
@@ -41,6 +40,8 @@ pub(crate) struct Scanned {
     pub(crate) chunk: u64,
     pub(crate) location: Location,
     pub(crate) index: Option<Index>,
+    /// The objects that do not have the index intact.
+    pub(crate) faults: Vec<PackObject>,
     /// This is the first index of its chunk.
     pub(crate) is_first: bool,
 }
@@ -84,22 +85,27 @@ impl Window {
     }
 
     /// Reads the indexes in the order of their chunks.
-    pub(crate) fn scan(self, repository: &Repository) -> BoxStream<'static, Result<Scanned>> {
+    pub(crate) fn scan(
+        self,
+        repository: &Repository,
+        spares: Spares,
+    ) -> BoxStream<'static, Result<Scanned>> {
         let (repository, mut previous) = (Arc::new(repository.clone()), None);
         let fetch = move |batch: Vec<(u64, Location)>| {
             let shared = Arc::clone(&repository);
             task::spawn(&repository.world, async move {
-                let locations = batch.iter().map(|(_, location)| *location).collect();
-                let fetched = pack_reader::fetch(&shared, locations).await?;
-                let open = move |(chunk, at)| (chunk, at, fetched.index(&shared.key, chunk, at));
+                let wanted = batch.iter().map(|&(chunk, at)| (at, Content::Index { chunk }));
+                let frames = Frames::read(&shared, wanted.collect(), spares).await?;
+                let open = move |(chunk, at)| (chunk, at, frames.index(at));
                 Ok(stream::iter(batch).map(open).map(Ok::<_, Error>))
             })
         };
         let batches = stream::iter(self.indexes).chunks(BATCH_INDEXES).map(fetch);
-        let describe = move |(chunk, location, index)| Scanned {
+        let describe = move |(chunk, location, (index, faults))| Scanned {
             chunk,
             location,
             index,
+            faults,
             is_first: previous.replace(chunk) != Some(chunk),
         };
         batches.buffered(MAX_CONCURRENT_BATCHES).try_flatten().map_ok(describe).boxed()
@@ -107,101 +113,5 @@ impl Window {
 
     pub(crate) fn len(&self) -> u64 {
         self.indexes.len() as u64
-    }
-}
-
-/// A pack that exists.
-#[derive(Clone, Copy)]
-pub(crate) struct Pack {
-    pub(crate) id: PackId,
-    pub(crate) size: u32,
-    /// The size of the frames that a scan has found in use.
-    pub(crate) used: u32,
-}
-
-/// The packs of a repository.
-pub(crate) struct Packs {
-    /// Sorted by ID.
-    pub(crate) listed: Vec<Pack>,
-    /// The packs that have a [`DamageMarker`]. They need not exist.
-    pub(crate) suspects: BTreeSet<PackId>,
-}
-
-impl Packs {
-    /// Passes the names of all other objects in their folder to `other`.
-    pub(crate) async fn list(
-        repository: &Repository,
-        mut other: impl FnMut(String) + Send,
-    ) -> Result<Self> {
-        let mut packs = Vec::new();
-        let visit = |object: Object| match PackId::parse(&object.name) {
-            Some(id) => {
-                let size = u32::try_from(object.size).unwrap_or(u32::MAX);
-                packs.push(Pack { id, size, used: 0 });
-            }
-            None => other(object.name),
-        };
-        repository.store.for_each(PACKS, visit).await?;
-        packs.sort_unstable_by_key(|pack| pack.id);
-        packs.dedup_by_key(|pack| pack.id);
-        let markers = repository.store.list(DAMAGED).await?;
-        let markers = markers.iter().filter_map(|object| DamageMarker::parse(&object.name));
-        Ok(Self { listed: packs, suspects: markers.map(|marker| marker.0).collect() })
-    }
-
-    /// The position of the pack, if it exists and is long enough for the frame.
-    pub(crate) fn holding(&self, frame: Location) -> Option<usize> {
-        let position = self.listed.binary_search_by_key(&frame.pack, |pack| pack.id).ok()?;
-        (frame.end() <= self.listed[position].size.into()).then_some(position)
-    }
-
-    /// Whether the frame exists, in a pack without known damage.
-    pub(crate) fn has_sound(&self, frame: Location) -> bool {
-        self.holding(frame).is_some() && !self.suspects.contains(&frame.pack)
-    }
-
-    /// Whether all frames of a block are [sound](Self::has_sound).
-    pub(crate) fn has_sound_block(&self, entry: &Entry) -> bool {
-        entry.frames.iter().all(|frame| self.has_sound(frame.location))
-    }
-
-    /// Whether the index and all its frames are [sound](Self::has_sound).
-    pub(crate) fn has_sound_chunk(&self, scanned: &Scanned) -> bool {
-        let is_sound = |index: &Index| index.frames().all(|frame| self.has_sound(frame.location));
-        self.has_sound(scanned.location) && scanned.index.as_ref().is_some_and(is_sound)
-    }
-
-    /// The chunks of `table` that are not [sound](Self::has_sound_chunk). A pack that is missing or
-    /// too short becomes a suspect, because the rest of it may be altered too.
-    pub(crate) async fn damaged_chunks(
-        &mut self,
-        repository: &Repository,
-        table: &Table,
-        meter: &Meter,
-    ) -> Result<BTreeSet<u64>> {
-        loop {
-            let (mut damaged, mut incomplete) = (BTreeSet::new(), BTreeSet::new());
-            let window = Window::of(table);
-            meter.progress.begin(Step::Scan, window.len());
-            let mut indexes = window.scan(repository);
-            while let Some(scanned) = indexes.try_next().await? {
-                if !self.has_sound_chunk(&scanned) {
-                    damaged.insert(scanned.chunk);
-                    incomplete.extend(self.incomplete_packs(&scanned));
-                }
-                meter.progress.advance(1);
-            }
-            incomplete.retain(|pack| self.suspects.insert(*pack));
-            if incomplete.is_empty() {
-                return Ok(damaged);
-            }
-            repository.mark_damaged(incomplete).await;
-        }
-    }
-
-    fn incomplete_packs(&self, scanned: &Scanned) -> Vec<PackId> {
-        let Some(index) = &scanned.index else { return vec![scanned.location.pack] };
-        let frames = index.frames().map(|frame| frame.location);
-        frames.filter(|frame| self.holding(*frame).is_none()).map(|frame| frame.pack).collect()
     }
 }

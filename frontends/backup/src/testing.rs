@@ -12,7 +12,11 @@ use parking_lot::Mutex;
 use world::World;
 
 pub use crate::store::{Backend, Object};
-use crate::{Key, Place, Repository, format::config::Config, store::Store};
+use crate::{
+    Key, Place, Repository,
+    format::{config::VERSION, names::CONFIG},
+    store::Store,
+};
 
 /// Storage in memory that never fails.
 pub type MemoryStorage = Mutex<BTreeMap<String, Bytes>>;
@@ -20,8 +24,7 @@ pub type MemoryStorage = Mutex<BTreeMap<String, Bytes>>;
 /// Opens the repository on `backend` with a fixed key. Needs no `config`, and sends no request.
 pub fn open(world: &World, backend: Arc<dyn Backend>, timeout: Duration) -> Repository {
     let (key, place) = (Key::new(b"the key of the tests"), Place::new("/memory", timeout));
-    let config = Config::new([0; 4], &key);
-    Repository::new(world, Store::new(world, backend, &place), key, &config)
+    Repository::new(world, Store::new(world, backend, &place), key, VERSION, "00000000")
 }
 
 #[async_trait]
@@ -29,7 +32,7 @@ impl Backend for MemoryStorage {
     async fn put(&self, name: &str, bytes: Bytes) -> Result<(), String> {
         // A copy, because the buffer of a small pack has the capacity of a full one.
         let old = self.lock().insert(name.to_owned(), Bytes::copy_from_slice(&bytes));
-        assert!(old.is_none_or(|old| old == bytes), "{name} was overwritten");
+        assert!(name == CONFIG || old.is_none_or(|old| old == bytes), "{name} was overwritten");
         Ok(())
     }
 

@@ -4,14 +4,16 @@ mod content;
 mod damage;
 mod directory;
 mod faults;
+mod incomplete;
 mod lineage;
 mod repair;
+mod spares;
 mod storage;
 mod volume;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use blockstore::{BLOCK, Offset};
+use blockstore::{BLOCK, Offset, PAGE};
 use parking_lot::Mutex;
 use world::World;
 
@@ -20,10 +22,13 @@ use self::{
     volume::{Pages, Volume},
 };
 use crate::{
-    Backup, Created, Key, Meter, Origin, Place, PruneRequest, Pruned, Repository, Retention,
-    TargetState, Verified,
+    Backup, Created, Damage, Key, Meter, Origin, Place, PruneRequest, Pruned, Repository,
+    Retention, TargetState, Verified,
     error::Result,
-    format::{config::Config, names::CONFIG},
+    format::{
+        config::{Config, FIRST_VERSION, VERSION},
+        names::CONFIG,
+    },
     internal::{self, Descent},
     store::Store,
 };
@@ -50,8 +55,17 @@ struct Site {
 
 impl Site {
     async fn new(world: &World, seed: u64) -> Self {
+        Self::of_version(world, seed, VERSION).await
+    }
+
+    /// With a repository that has no spares.
+    async fn old(world: &World, seed: u64) -> Self {
+        Self::of_version(world, seed, FIRST_VERSION).await
+    }
+
+    async fn of_version(world: &World, seed: u64, version: u32) -> Self {
         let storage = Arc::new(Storage::default());
-        let config = Config::new([0; 4], &Key::new(KEY)).encode();
+        let config = Config::new(version, "00000000".into(), &Key::new(KEY)).encode();
         storage.objects.lock().insert(CONFIG.to_owned(), config.into());
         Self::on(world, Arc::new(Volume::new(seed)), storage).await
     }
@@ -126,6 +140,32 @@ impl Site {
         let (state, meter) = (TargetState::default(), Meter::default());
         self.repository.restore(backup, state, target.clone(), &meter).await?;
         Ok(target.pages.lock().clone())
+    }
+
+    /// Returns the pages, and what is lost.
+    async fn restore_with_losses(&self, backup: &Backup) -> (Pages, Damage) {
+        let (target, meter) = (Arc::new(volume::Disk::default()), Meter::default());
+        let state = TargetState { accepts_loss: true, ..Default::default() };
+        let restored = self.repository.restore(backup, state, target.clone(), &meter).await;
+        (target.pages.lock().clone(), restored.unwrap().lost)
+    }
+
+    /// Asserts that exactly the `lost` pages are missing from a restore, a check and a disk.
+    async fn assert_lacks(&self, backup: &Backup, lost: &BTreeSet<u64>) {
+        let content = self.volume.content_of(&backup.summary.snapshot);
+        let mut expected = (*content).clone();
+        expected.retain(|at, _| !lost.contains(at));
+        let (pages, damage) = self.restore_with_losses(backup).await;
+        let reported = damage.ranges.iter().flat_map(|it| it.clone().step_by(PAGE as usize));
+        assert_eq!(reported.collect::<BTreeSet<_>>(), *lost);
+        assert!(pages == expected);
+        assert_eq!(self.restore(backup).await.is_ok(), lost.is_empty());
+        let verified = self.repository.verify(Some(backup.id), true, &Meter::default()).await;
+        assert_eq!(verified.unwrap().backups[0].damage, damage);
+        let disk = self.repository.open_disk(backup).await.unwrap();
+        for at in content.keys() {
+            assert!(disk.read(Offset(*at), PAGE).await.ok().as_ref() == expected.get(at), "{at}");
+        }
     }
 
     /// Asserts that every backup equals its snapshot, and returns them.

@@ -11,12 +11,14 @@ pub(crate) use self::{
     rotation::Share,
 };
 use crate::{
-    damage::Damage,
     error::{Error, Result},
-    format::names::{BackupId, DamageMarker, Kind, PackId},
+    format::{
+        damage::Damage,
+        names::{BackupId, CONFIG, DamageMarker, Kind, PackId, RemovalMarker},
+    },
     meter::Meter,
+    packs::Packs,
     repository::{Backup, Repository, current},
-    scan::Packs,
 };
 
 /// How often the check starts again because a prune has changed the backups.
@@ -30,7 +32,7 @@ pub struct Verified {
     pub backups: Vec<Checked>,
     /// The backups whose manifests are damaged.
     pub unreadable: Vec<BackupId>,
-    /// The names of the packs that are missing or damaged.
+    /// The names of the objects that are missing or damaged, apart from those of `unreadable`.
     pub damaged_objects: Vec<String>,
     /// The size of the data that was read, without manifests and indexes.
     pub read_bytes: u64,
@@ -46,8 +48,17 @@ pub struct Verified {
 pub struct Checked {
     /// The backup.
     pub backup: Backup,
-    /// What cannot be read from it.
+    /// What cannot be read from it, with what its volume could not read.
     pub damage: Damage,
+    /// One of its objects is missing or damaged. A spare may stand in, so that no data is lost.
+    pub has_damaged_object: bool,
+}
+
+impl Checked {
+    /// Whether the repository has lost a part of what the backup had.
+    pub(crate) const fn has_lost_data(&self) -> bool {
+        self.damage.bytes > self.backup.summary.unreadable_bytes
+    }
 }
 
 impl Verified {
@@ -141,9 +152,20 @@ impl Repository {
             && !packs.listed.is_empty()
             && self.store.list(Kind::Checkpoint.folder()).await?.is_empty();
         let mut checker = Checker::new(self, &packs, Depth::Data(share), meter);
-        let backups = checker.check(backups).await?;
-        let (damaged, read_bytes) = (checker.damaged_packs, checker.read_bytes);
-        let damaged_objects = damaged.iter().map(PackId::to_string).collect();
+        let mut backups = checker.check(backups).await?;
+        let (faults, read_bytes) = (checker.faults, checker.read_bytes);
+        let damaged = faults.iter().map(|(pack, _)| *pack).collect();
+        let mut damaged_objects: Vec<String> =
+            faults.iter().map(|(pack, instance)| instance.name(pack)).collect();
+        for checked in backups.iter_mut().filter(|it| it.backup.summary.has_spares) {
+            let names = self.faulty_objects(checked.backup.object).await?;
+            let marker = RemovalMarker(checked.backup.id).to_string();
+            if !names.is_empty() && self.store.get(&marker, 0).await?.is_none() {
+                checked.has_damaged_object = true;
+                damaged_objects.extend(names);
+            }
+        }
+        damaged_objects.extend(self.config_damage.as_ref().map(|_| CONFIG.to_owned()));
         let verified = Verified {
             backups,
             unreadable,

@@ -51,7 +51,8 @@ pub async fn create(
     let run =
         Run { world: target.world, connector, cluster, site: &site, repository, options, last };
     let (created, last) = run.back_up(meter, shutdown.requested()).await?;
-    let (time, is_chosen) = (created.backup.summary.snapshot.created, options.snapshot.is_some());
+    let (summary, is_chosen) = (&created.backup.summary, options.snapshot.is_some());
+    let time = (summary.unreadable_bytes == 0).then_some(summary.snapshot.created);
     let recorded = recorder.record_success(id, (time, is_chosen), last).await;
     let step = || format!("backup {} is finished, but its time is not recorded", created.backup.id);
     recorded.map_err(|failure| failure.context(step()))?;

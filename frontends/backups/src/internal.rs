@@ -3,6 +3,7 @@
 
 pub use super::{
     create::run::{Run, Site},
+    losses::{LossyRestore, losses_in},
     record::{Found, Known, Recorder},
     restore::run::run as restore,
 };

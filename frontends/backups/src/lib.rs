@@ -11,6 +11,7 @@ mod descent;
 mod held;
 #[doc(hidden)]
 pub mod internal;
+mod losses;
 pub mod mount;
 mod record;
 pub mod restore;

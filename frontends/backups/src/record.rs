@@ -97,15 +97,16 @@ impl<'a> Recorder<'a> {
     }
 
     /// Records a finished backup of a snapshot that was taken at `time`. One that the user has
-    /// chosen may be old, and does not make the last good backup older.
+    /// chosen may be old, and does not make the last good backup older. An incomplete backup is no
+    /// good one, and has no `time`.
     pub(super) async fn record_success(
         &self,
         id: &str,
-        (time, is_chosen): (i64, bool),
+        (time, is_chosen): (Option<i64>, bool),
         last: Option<LastBackup>,
     ) -> Outcome {
         let finish = |record: &mut Record| {
-            record.good = record.good.filter(|_| is_chosen).max(Some(time));
+            record.good = record.good.filter(|_| is_chosen || time.is_none()).max(time);
             if last.is_some() {
                 // A volume with changes of its own is no standby.
                 (record.last, record.standby) = (last, None);

@@ -4,7 +4,7 @@ mod base;
 mod consent;
 pub(super) mod run;
 
-use backup::{Backup, Listing, Meter, Repository};
+use backup::{Backup, Listing, Meter, Repository, internal::Losses};
 use client::{Connector, failure::Outcome};
 use runtime::signals::Shutdown;
 
@@ -22,6 +22,8 @@ pub struct Restored {
     pub is_repeated: bool,
     /// The writes and discards.
     pub written: backup::Restored,
+    /// What `written` has lost, by file.
+    pub losses: Losses,
 }
 
 /// What is restored, and where.

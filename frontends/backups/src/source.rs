@@ -1,18 +1,18 @@
 //! The snapshots of a volume, as a backup reads them.
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
 use async_trait::async_trait;
 use backup::{Error, SnapshotInfo, Source};
 use blockstore::{
-    Offset, VirtualDisk,
+    CHUNK, Offset, VirtualDisk,
     changes::{ChangedChunk, Granularity},
     snapshot::Snapshot,
 };
 use bytes::Bytes;
 use client::{
     Connector,
-    failure::{Failure, Kind, Outcome},
+    failure::{Failure, Kind, OrFail as _, Outcome},
     internal::History,
 };
 use futures_util::{
@@ -21,6 +21,10 @@ use futures_util::{
 };
 
 use super::volume_error;
+
+/// Only a repository of the first version stops a backup at damage.
+const DAMAGE_REMEDY: &str = "; `plumeria fsck --data` names the file: write or delete it. After \
+    `plumeria backup upgrade`, a backup saves the rest instead";
 
 /// How a repository names `snapshot`.
 pub(super) fn describe(history: History, snapshot: &Snapshot) -> SnapshotInfo {
@@ -70,6 +74,25 @@ impl Source for Snapshots {
         self.find(snapshot).is_ok()
     }
 
+    fn is_metadata(&self, chunk: u64) -> bool {
+        self.connector.volume().size.is_none() && fs::internal::is_metadata_chunk(chunk)
+    }
+
+    fn is_damage(&self, error: &Error) -> bool {
+        let Error::Volume(cause) = error else { return false };
+        cause.downcast_ref::<Failure>().is_some_and(|it| it.kind == Kind::Damage)
+    }
+
+    async fn is_unused(&self, snapshot: &SnapshotInfo, lost: &[Range<u64>]) -> Result<bool, Error> {
+        let mut chunks = lost.iter().flat_map(|it| it.start / CHUNK..it.end.div_ceil(CHUNK));
+        if self.connector.volume().size.is_some() || chunks.any(fs::internal::is_metadata_chunk) {
+            return Ok(false);
+        }
+        let files = fs::internal::find_incomplete_files(&self.find(snapshot)?.1, lost).await;
+        let files = files.or_fail(Kind::Failed, || "cannot find the damaged files".into());
+        Ok(files.map_err(volume_error)?.is_empty())
+    }
+
     async fn confirm(&self) -> Result<(), Error> {
         self.history.confirm(&self.connector).await.map_err(volume_error)
     }
@@ -96,9 +119,7 @@ impl Source for Snapshots {
     ) -> Result<Bytes, Error> {
         self.find(snapshot)?.1.read(Offset(offset), length).await.map_err(|error| {
             let (kind, remedy) = match error {
-                blockstore::Error::Damaged { .. } => {
-                    (Kind::Damage, "; `plumeria fsck --data` names the file: write or delete it")
-                }
+                blockstore::Error::Damaged { .. } => (Kind::Damage, DAMAGE_REMEDY),
                 blockstore::Error::Stalled { .. } | blockstore::Error::Unreachable => {
                     (Kind::Unreachable, "")
                 }

@@ -5,6 +5,7 @@
 
 mod contents;
 mod journals;
+pub(crate) mod losses;
 mod names;
 mod walk;
 

@@ -502,6 +502,13 @@ pub const fn is_data_page(at: Offset) -> bool {
     region >= 32 && region <= 32 + MAX_CLASS as u64 && at.0.is_multiple_of(PAGE)
 }
 
+/// Whether `at` is the start of a page of a file. The allocation maps are in a data region too.
+pub(crate) const fn is_file_data(at: Offset) -> bool {
+    let is_map = at.0 >> REGION_BITS == ALLOCATION_MAPS >> REGION_BITS
+        && at.0 % (1 << EXTENT_SEGMENT_BITS) >= ALLOCATION_MAPS % (1 << EXTENT_SEGMENT_BITS);
+    is_data_page(at) && !is_map
+}
+
 /// A metadata block, identified by its address.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Block {

@@ -1,67 +1,90 @@
-//! Shows which files, or which bytes of a raw volume, cannot be read from a backup.
+//! Shows which files, or which bytes of a raw volume, a backup or a restored volume lacks.
 
-use std::ops::Range;
+use std::time::Duration;
 
-use backup::{Backup, Damage, Repository};
-use backups::check::{self, DamagedFiles};
+use backup::internal::Losses;
+use backups::internal::LossyRestore;
 use client::failure::{Failure, Kind, Outcome};
+use runtime::internal::snapshots::Target;
 use serde_json::{Value, json};
+use world::World;
 
-use super::repository::title;
 use crate::{
+    args::volume::ClusterVolume,
+    command::snapshot::find_client,
     exit,
     output::{Output, bytes, printable},
 };
 
-/// The most ranges of a raw volume that are printed as text.
+/// The most ranges of a raw volume that a command prints beside its other results.
 const MAX_PRINTED_RANGES: usize = 100;
 
-pub(super) struct Damaged<'a> {
-    backup: &'a Backup,
-    damage: &'a Damage,
-    files: DamagedFiles,
+/// `subject` is what has the `losses`, and `state` what has become of their bytes.
+pub(super) fn print_losses(subject: &str, state: &str, losses: &Losses, output: Output) {
+    print_list(subject, state, losses, MAX_PRINTED_RANGES, output);
 }
 
-impl<'a> Damaged<'a> {
-    pub(super) async fn trace(
-        repository: &Repository,
-        backup: &'a Backup,
-        damage: &'a Damage,
-    ) -> Outcome<Self> {
-        Ok(Self { backup, damage, files: check::damaged_files(repository, backup, damage).await? })
+fn print_list(subject: &str, state: &str, losses: &Losses, max_ranges: usize, output: Output) {
+    if losses.bytes == 0 {
+        return;
     }
+    output.line(&format!("{subject}: {} {state}", bytes(losses.bytes)));
+    for path in &losses.files {
+        output.line(&format!("  {}", printable(path)));
+    }
+    for (offset, length) in losses.ranges.iter().take(max_ranges) {
+        output.line(&format!("  bytes {offset} to {}", offset.saturating_add(*length).max(1) - 1));
+    }
+    if losses.is_incomplete || losses.ranges.len() > max_ranges {
+        output.line("  and more");
+    } else if losses.files.is_empty() && losses.ranges.is_empty() {
+        output.line("  none of that is in a file");
+    }
+    if losses.files.iter().any(|path| path.starts_with('#')) {
+        output.line("`plumeria fsck --repair` puts what starts with # into /lost+found");
+    }
+}
 
-    /// The addresses of a file system mean nothing to its users.
-    fn ranges(&self) -> &[Range<u64>] {
-        if self.backup.summary.volume.raw_bytes.is_some() { &self.damage.ranges } else { &[] }
-    }
+pub(super) fn add_losses(object: &mut Value, losses: &Losses) {
+    let range = |(offset, length): &(u64, u64)| json!({ "offset": offset, "length": length });
+    object["damaged_bytes"] = losses.bytes.into();
+    object["damaged_files"] = json!(losses.files);
+    object["damaged_ranges"] = losses.ranges.iter().map(range).collect();
+    object["has_more_damage"] = losses.is_incomplete.into();
+}
 
-    pub(super) fn print(&self, output: Output) {
-        if self.damage.bytes == 0 {
-            return;
+/// `plumeria backup losses`.
+pub(super) async fn show_last(
+    world: &World,
+    request: &ClusterVolume,
+    timeout: Duration,
+    output: Output,
+) -> Outcome {
+    let target = Target::open(world, find_client(request)?, timeout).await?;
+    let volume = &target.connector.volume().name;
+    let (id, losses) = match LossyRestore::read(&target.connector).await? {
+        None => {
+            output.line(&format!("volume {volume} has no restore with losses"));
+            (None, Losses::default())
         }
-        output.line(&format!(
-            "{}: {} cannot be read",
-            title(self.backup),
-            bytes(self.damage.bytes)
-        ));
-        for path in &self.files.paths {
-            output.line(&format!("  {}", printable(path)));
+        Some(LossyRestore { backup, losses: Some(losses), .. }) => {
+            let subject = format!("the restore of backup {} into {volume}", printable(&backup));
+            print_list(&subject, "became zeros", &losses, usize::MAX, output);
+            (Some(backup), losses)
         }
-        for range in self.ranges().iter().take(MAX_PRINTED_RANGES) {
-            output.line(&format!("  bytes {} to {}", range.start, range.end - 1));
+        Some(LossyRestore { backup, .. }) => {
+            let message = format!(
+                "the restore of backup {} had losses, but has left no list: `plumeria backup verify \
+                 --data` names the damaged files of that backup",
+                printable(&backup)
+            );
+            return Err(Failure::new(Kind::Failed, message));
         }
-        if self.files.is_incomplete || self.ranges().len() > MAX_PRINTED_RANGES {
-            output.line("  and more");
-        }
-    }
-
-    pub(super) fn add_to(&self, object: &mut Value) {
-        let range = |it: &Range<u64>| json!({ "offset": it.start, "length": it.end - it.start });
-        object["damaged_bytes"] = self.damage.bytes.into();
-        object["damaged_files"] = json!(self.files.paths);
-        object["damaged_ranges"] = self.ranges().iter().map(range).collect();
-    }
+    };
+    let mut json = json!({ "id": id, "volume": volume });
+    add_losses(&mut json, &losses);
+    output.json(&json);
+    Ok(())
 }
 
 /// With `--json`, the command's result has said it all.

@@ -39,6 +39,9 @@ pub(super) async fn run(
     let listing = list(&repository).await?;
     let backup = select(&listing, request)?;
     mount::check(backup, &options)?;
+    if backup.summary.unreadable_bytes > 0 && !parent::is_background() {
+        tracing::warn!("{} is incomplete: `plumeria backup verify` names its files", title(backup));
+    }
     if !options.nonempty && !parent::is_background() {
         mountpoint::warn_if_not_empty(&mountpoint);
     }

@@ -77,6 +77,7 @@ pub(super) fn describe(Backup { id, summary, .. }: &Backup) -> Value {
         "raw_bytes": summary.volume.raw_bytes,
         "size_bytes": summary.size_bytes,
         "added_bytes": summary.added_bytes,
+        "unreadable_bytes": summary.unreadable_bytes,
     })
 }
 

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, path::Path, time::Duration};
 use backup::{Backup, Created, Listing, Meter, Repository, internal};
 use backups::{
     failure,
-    internal::{Chore, Recorder},
+    internal::{Chore, Recorder, losses_in},
     restore::Restored,
 };
 use blockstore::snapshot::MAIN_VOLUME;
@@ -16,18 +16,18 @@ use client::{
 };
 use monitor::format::time_span;
 use runtime::internal::snapshots::Target;
-use server::dev::embedded::Embedded;
+use server::{dev::embedded::Embedded, shell::quoted};
 use world::World;
 
 use super::{
-    damage::{Damaged, damage_found},
+    damage::{add_losses, damage_found, print_losses},
     progress::meter,
     repository::{describe, list, newest, open, place, title},
 };
 use crate::{
     args::backup::{Create, Restore},
     command::snapshot::find_client,
-    output::{Output, bytes},
+    output::{self, Output, bytes},
 };
 
 /// How long a restore that has failed already waits for its cluster, which may be stopped.
@@ -71,9 +71,32 @@ pub(super) async fn create(
     let meter = meter(world, &request.rate, output);
     let created = backups::create::create(&target, &place, &repository, &options, &meter).await;
     drop(meter);
+    let created = created?;
+    if created.lacks_spares && !output.json {
+        output::notice(&format!(
+            "note: backups in this repository have their metadata only once, so one lost file can cost \
+             many. `plumeria backup upgrade {}` corrects that; releases up to 0.4.0 then refuse it",
+            quoted(&request.repository.repository)
+        ));
+    }
+    report_backup(&repository, created, world.clock.now().since(begun), output).await
+}
+
+async fn report_backup(
+    repository: &Repository,
+    created: Created,
+    took: Duration,
+    output: Output,
+) -> Outcome {
     let Created { backup, is_incremental, is_resumed, read_bytes, sent_bytes, repaired, .. } =
-        created?;
+        created;
+    let losses = losses_in(repository, &backup, &created.unreadable).await.map_err(|failure| {
+        let message = format!("backup {} is finished, but incomplete: {failure:#}", backup.id);
+        Failure::new(Kind::Damage, message)
+    })?;
     let mut json = describe(&backup);
+    add_losses(&mut json, &losses);
+    json["needs_upgrade"] = created.lacks_spares.into();
     json["incremental"] = is_incremental.into();
     json["resumed"] = is_resumed.into();
     json["read_bytes"] = read_bytes.into();
@@ -89,12 +112,23 @@ pub(super) async fn create(
         bytes(backup.summary.size_bytes),
         bytes(read_bytes),
         bytes(sent_bytes),
-        time_span(world.clock.now().since(begun).as_secs()),
+        time_span(took.as_secs()),
     ));
     for id in repaired {
         output.line(&format!("replaced damaged data in backup {id}"));
     }
-    Ok(())
+    if losses.bytes == 0 {
+        return Ok(());
+    }
+    print_losses(
+        &format!("volume {}", backup.summary.volume.name),
+        "cannot be read",
+        &losses,
+        output,
+    );
+    let message = "the backup has all but that, and displaces no complete one. Write those files again \
+                   or delete them; an earlier backup may have them";
+    Err(damage_found(message, output))
 }
 
 /// Whether `path` lies in a mount of the volume of `client`.
@@ -131,9 +165,8 @@ pub(super) async fn restore(
         let meter = meter(world, &request.rate, output);
         restore_and_record(world, request, (&repository, &listing, backup), &meter, timeout).await
     };
-    let Restored { snapshot, saved, is_incremental, written, .. } =
+    let Restored { snapshot, saved, is_incremental, written, losses, .. } =
         Embedded::run_unmounted(world, &request.cluster, restore).await?;
-    let lost = Damaged::trace(&repository, backup, &written.lost).await?;
     let mut json = serde_json::json!({
         "id": backup.id.to_string(),
         "volume": volume,
@@ -143,7 +176,7 @@ pub(super) async fn restore(
         "written_bytes": written.written_bytes,
         "discarded_bytes": written.discarded_bytes,
     });
-    lost.add_to(&mut json);
+    add_losses(&mut json, &losses);
     output.json(&json);
     output.line(&format!("volume {volume} now holds {}", title(backup)));
     let took = time_span(world.clock.now().since(begun).as_secs());
@@ -154,9 +187,13 @@ pub(super) async fn restore(
     if written.lost.bytes == 0 {
         return Ok(());
     }
-    lost.print(output);
-    let remedy = "run `plumeria fsck --repair` before you mount a file system";
-    Err(damage_found(&format!("what could not be read is zeros now: {remedy}"), output))
+    print_losses(&title(backup), "cannot be read", &losses, output);
+    let message = format!(
+        "what could not be read is zeros now: run `plumeria fsck --repair` before you mount a file \
+         system. `plumeria backup losses {} --volume {volume}` shows this list again",
+        quoted(&request.cluster)
+    );
+    Err(damage_found(&message, output))
 }
 
 /// Records for a standby that its restore has found no backup.

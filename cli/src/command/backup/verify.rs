@@ -5,14 +5,14 @@ use std::time::Duration;
 use backup::{Backup, Checked, Repository, Verified};
 use backups::{
     check, failure,
-    internal::{Chore, Found, Known},
+    internal::{Chore, Found, Known, losses_in},
 };
 use client::{failure::Outcome, format_time};
 use serde_json::{Value, json};
 use world::World;
 
 use super::{
-    damage::{Damaged, damage_found},
+    damage::{add_losses, damage_found, print_losses},
     progress::meter,
     report::Report,
     repository::{describe, title},
@@ -39,8 +39,9 @@ pub(super) async fn run(
             let flag = if is_unmarked { " --full" } else { "" };
             let message = format!(
                 "found damage in {}. Put good copies of the objects back, or run `plumeria backup \
-                 create{flag}`, which sends again what the volume still has. `plumeria backup prune \
-                 --remove ID` gives up a backup that stays damaged",
+                 create{flag}`, which sends again what the volume still has. `plumeria backup prune` \
+                 replaces what is lost beside its spare, and with --remove ID gives up a backup that \
+                 stays damaged",
                 count(damaged, "backup")
             );
             Err(damage_found(&message, output))
@@ -78,25 +79,37 @@ async fn verify(
             damaged_backups += 1;
         }
     }
-    for (position, Checked { backup, damage, .. }) in verified.backups.iter().enumerate() {
+    for (position, checked) in verified.backups.iter().enumerate() {
+        let Checked { backup, damage, has_damaged_object, .. } = checked;
         let (volume, later) = (&backup.summary.volume, &verified.backups[position + 1..]);
         let is_newest = later.iter().all(|it| it.backup.summary.volume.identity != volume.identity);
-        let damaged = Damaged::trace(repository, backup, damage).await?;
-        damaged.print(output);
+        let losses = losses_in(repository, backup, damage).await?;
+        let state = match damage.bytes > backup.summary.unreadable_bytes {
+            true => "cannot be read",
+            false => "could not be read from the volume",
+        };
+        print_losses(&title(backup), state, &losses, output);
+        if *has_damaged_object && damage.bytes == 0 {
+            output.line(&format!("{}: whole, but a part is now stored only once", title(backup)));
+        }
         let mut findings = None;
         if request.fsck && is_newest && damage.bytes == 0 && volume.raw_bytes.is_none() {
             findings = Some(fsck(repository, backup, output).await?);
         }
-        let is_intact = damage.bytes == 0 && findings.as_ref().is_none_or(Vec::is_empty);
-        damaged_backups += u64::from(!is_intact);
+        let is_sound = !has_damaged_object && findings.as_ref().is_none_or(Vec::is_empty);
+        let is_intact = is_sound && damage.bytes == 0;
+        // Nothing can complete a backup, so it raises no alarm once a later one exists.
+        damaged_backups += u64::from(if is_newest { !is_intact } else { !is_sound });
         if output.json {
             let mut entry = describe(backup);
-            damaged.add_to(&mut entry);
+            add_losses(&mut entry, &losses);
             entry["intact"] = is_intact.into();
             entry["findings"] = json!(findings);
             entries.push(entry);
         }
     }
+    // A lost `config` belongs to no backup.
+    damaged_backups = damaged_backups.max((!verified.is_intact()).into());
     print_summary(&verified, &entries, damaged_backups == 0, request, output);
     Ok(Found { damaged: damaged_backups, is_unmarked: verified.has_unmarked_damage })
 }

@@ -21,7 +21,8 @@ fn run(script: &str) {
 
 #[test]
 fn damaged_superblock_costs_no_file() {
-    run(r"$P backup create data repo; alter $(largest) 40; restores
+    run(r"$P backup create data repo
+        pages=$(ls -Sr repo/spares/packs/*/* | sed -n 1p); alter $pages 40; alter ${pages/spares/} 40; restores
         fails 4 'missing or damaged' $P backup verify repo
         $P backup mount repo mnt2 --detach; cmp mnt/file mnt2/file; $P umount mnt2");
 }
@@ -29,7 +30,7 @@ fn damaged_superblock_costs_no_file() {
 #[test]
 fn lost_indexes_leave_a_volume_alone_or_repairable() {
     run(r"$P backup create data repo; restores
-        rm $(ls -Sr repo/packs/*/* | sed -n 1p)
+        indexes=$(ls -S repo/spares/packs/*/* | sed -n 1p); rm $indexes ${indexes/spares/}
         fails 4 'left as it is' $P backup restore repo data --volume copy --overwrite
         fails 4 'zeros now' $P backup restore repo data --volume new --accept-data-loss
         $P fsck data --volume new --repair; $P fsck data --volume new");
@@ -70,7 +71,7 @@ fn no_snapshot_can_pass_for_a_restored_backup() {
 
 #[test]
 fn emptied_repository_reaches_health() {
-    run(r"$P backup create data repo; rm -r repo/backups repo/packs
+    run(r"$P backup create data repo; rm -r repo/backups repo/packs repo/spares
         fails 4 'lacks the last backup' $P backup verify repo --report data
         fails 1 'damaged backups' $P health data
         $P backup create data repo; $P backup verify repo --report data; $P health data --wait");

@@ -1,34 +1,36 @@
 //! The pipeline of a backup. Tasks read and compress batches of blocks, and one consumer appends them
 //! to packs in order, builds the indexes, and writes checkpoints.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use blockstore::BLOCK;
-use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use world::Time;
 
 use super::{
-    encode::{Encoded, encode},
+    encode::Encoded,
     plan::{Job, Plan, Update},
-    source::{Source, read_blocks},
+    reader::{Opened, Reader},
+    source::Source,
 };
 use crate::{
-    block_set::BlockSet,
     bug::InternalBug,
     error::{Error, Result},
     format::{
-        block::Encoder,
-        index::{Index, Location},
-        manifest::{Chunk, Manifest, SnapshotInfo, Summary, Table},
+        damage::Damage,
+        index::Index,
+        manifest::{Chunk, Manifest, Summary, Table},
         names::{ManifestName, PackId},
     },
     lock::Lock,
     meter::{Meter, Step},
-    pack_reader::{self, BATCH_BLOCKS},
     pack_writer::PackWriter,
+    packs::Packs,
     repository::{ManifestObject, Repository},
-    scan::Packs,
     task,
 };
 
@@ -41,34 +43,6 @@ const MAX_CHECKPOINT_BYTES: u64 = 1 << 30;
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(120);
 /// How often the parts that the repository lacks are sent again.
 const MAX_RESENDS: usize = 2;
-
-/// What the tasks of one update share.
-struct Reader {
-    repository: Repository,
-    source: Arc<dyn Source>,
-    snapshot: SnapshotInfo,
-    /// The snapshot that the earlier indexes equal.
-    earlier: Option<SnapshotInfo>,
-    /// If set, only the sound parts of the earlier indexes are used.
-    packs: Option<Packs>,
-}
-
-/// A job with the earlier index of its chunk.
-struct Opened {
-    job: Job,
-    index: Index,
-    /// Where `index` is stored, if it is.
-    location: Option<Location>,
-    /// The earlier index could not be read.
-    is_damaged: bool,
-}
-
-/// Some blocks of a job. A job has at least one batch.
-struct Batch {
-    opened: Arc<Opened>,
-    blocks: Vec<u16>,
-    is_last: bool,
-}
 
 /// The index that the consumer is building.
 struct Building {
@@ -85,6 +59,8 @@ pub(super) struct Copier<'a> {
     writer: PackWriter,
     /// The chunks that equal the snapshot, beyond the unchanged ones of the base.
     done: BTreeMap<u64, Chunk>,
+    /// The pages that the volume could not read.
+    unreadable: Damage,
     next_checkpoint: ManifestName,
     /// The checkpoints that the next one replaces.
     checkpoints: Vec<ManifestName>,
@@ -114,6 +90,7 @@ impl<'a> Copier<'a> {
             summary,
             writer: PackWriter::new(repository, meter),
             done: BTreeMap::new(),
+            unreadable: Damage::default(),
             next_checkpoint,
             checkpoints,
             last_checkpoint: (repository.world.clock.now(), 0),
@@ -139,11 +116,17 @@ impl<'a> Copier<'a> {
 
     async fn copy_and_check(&mut self, plan: Plan) -> Result<Table> {
         self.meter.progress.begin(Step::Copy, plan.resume.bytes() + plan.rest.bytes());
-        let Plan { done, resume, rest } = plan;
+        let Plan { done, resume, rest, lacks_spares } = plan;
         self.done = done;
+        self.summary.has_spares = self.repository.is_upgraded && !lacks_spares;
         // A checkpoint during this part would lack chunks of the one that it replaces.
         self.update(resume, None, false).await?;
         let mut table = self.complete(rest, None).await?;
+        if lacks_spares && self.repository.is_upgraded {
+            let all = table.chunks.iter().map(|chunk| chunk.number).collect();
+            table = self.resend(table, &all, Packs::list(self.repository, drop).await?).await?;
+            self.summary.has_spares = true;
+        }
         for resends in 0..=MAX_RESENDS {
             let mut packs = Packs::list(self.repository, drop).await?;
             let damaged = packs.damaged_chunks(self.repository, &table, self.meter).await?;
@@ -153,13 +136,23 @@ impl<'a> Copier<'a> {
             }
             if resends < MAX_RESENDS {
                 tracing::warn!("the repository lacks data, or has damaged data; sending it again");
-                let snapshot = &self.summary.snapshot;
-                let update = Update::of_chunks(&*self.source, snapshot, table, &damaged).await?;
-                self.meter.progress.begin(Step::Copy, update.bytes());
-                table = self.complete(update, Some(packs)).await?;
+                table = self.resend(table, &damaged, packs).await?;
             }
         }
         Err(self.repository.has_lost("the new packs"))
+    }
+
+    /// Replaces the indexes of `chunks`, and those of their blocks that are damaged or lack a spare.
+    async fn resend(
+        &mut self,
+        table: Table,
+        chunks: &BTreeSet<u64>,
+        packs: Packs,
+    ) -> Result<Table> {
+        let update =
+            Update::of_chunks(&*self.source, &self.summary.snapshot, table, chunks).await?;
+        self.meter.progress.begin(Step::Copy, update.bytes());
+        self.complete(update, Some(packs)).await
     }
 
     /// Runs `update`, and returns its table with all chunks that are done. Their packs are durable.
@@ -169,7 +162,7 @@ impl<'a> Copier<'a> {
         chunks.retain(|chunk| !self.done.contains_key(&chunk.number));
         chunks.extend(self.done.values().filter(|chunk| chunk.index.is_some()));
         chunks.sort_unstable_by_key(|chunk| chunk.number);
-        Ok(Table { chunks, partial: None })
+        Ok(Table { chunks, unreadable: self.unreadable.clone(), ..Table::default() })
     }
 
     /// Runs the jobs of `update`, and gives its table back.
@@ -196,13 +189,14 @@ impl<'a> Copier<'a> {
         let mut batches = stream::iter(jobs)
             .map(open)
             .buffered(MAX_CONCURRENT_INDEXES)
-            .map_ok(|opened| stream::iter(split(opened).into_iter().map(Ok::<_, Error>)))
+            .map_ok(|opened| stream::iter(opened.split().into_iter().map(Ok::<_, Error>)))
             .try_flatten()
             .map_ok(|batch| task::spawn(&world, Arc::clone(&reader).encode(batch)))
             .try_buffered(MAX_CONCURRENT_BATCHES)
             .boxed();
         let mut unfinished = None;
-        while let Some((batch, encoded)) = batches.try_next().await? {
+        while let Some((batch, encoded, unreadable)) = batches.try_next().await? {
+            self.unreadable.merge(&unreadable);
             let mut building = unfinished.take().unwrap_or_else(|| Building::new(&batch.opened));
             self.append(&mut building, &batch.blocks, encoded).await?;
             if batch.is_last {
@@ -224,8 +218,10 @@ impl<'a> Copier<'a> {
         blocks: &[u16],
         encoded: Vec<Encoded>,
     ) -> Result<()> {
+        let Building { chunk, index } = building;
+        let has_spare = self.repository.is_upgraded && self.source.is_metadata(*chunk);
         for (block, encoded) in blocks.iter().zip(encoded) {
-            encoded.store(&mut self.writer, (building.chunk, *block), &mut building.index).await?;
+            encoded.store(&mut self.writer, (*chunk, *block), index, has_spare).await?;
         }
         self.read_bytes += blocks.len() as u64 * BLOCK;
         self.meter.progress.advance(blocks.len() as u64 * BLOCK);
@@ -238,7 +234,7 @@ impl<'a> Copier<'a> {
         let location = match opened.location {
             _ if index.0.is_empty() => None,
             Some(location) if *index == opened.index => Some(location),
-            _ => Some(self.writer.append_index(*number, index).await?),
+            _ => Some(self.writer.append_index(*number, index, self.repository.is_upgraded).await?),
         };
         let chunk = Chunk { number: *number, pages: index.page_count(), index: location };
         self.done.insert(*number, chunk);
@@ -262,6 +258,8 @@ impl<'a> Copier<'a> {
         let table = Table {
             chunks: self.done.values().copied().collect(),
             partial: building.map(|it| (it.chunk, it.index.clone())),
+            unreadable: self.unreadable.clone(),
+            ..Table::default()
         };
         self.publish(Manifest { name, summary: self.summary(), table }).await?;
         self.delete_checkpoints().await?;
@@ -285,7 +283,7 @@ impl<'a> Copier<'a> {
 
     pub(super) fn summary(&self) -> Summary {
         let added_bytes = self.summary.added_bytes + self.writer.written_bytes;
-        Summary { added_bytes, ..self.summary.clone() }
+        Summary { added_bytes, unreadable_bytes: self.unreadable.bytes, ..self.summary.clone() }
     }
 
     pub(super) const fn sent_bytes(&self) -> u64 {
@@ -298,67 +296,5 @@ impl Building {
         let mut index = index.clone();
         index.0.retain(|block, _| job.read.contains(*block) || !job.cleared.contains(*block));
         Self { chunk: job.chunk, index }
-    }
-}
-
-fn split(opened: Opened) -> Vec<Batch> {
-    let blocks: Vec<u16> = opened.job.read.iter().collect();
-    let (opened, count) = (Arc::new(opened), blocks.len().div_ceil(BATCH_BLOCKS).max(1));
-    let batch = |number: usize| Batch {
-        opened: Arc::clone(&opened),
-        blocks: blocks.iter().skip(number * BATCH_BLOCKS).take(BATCH_BLOCKS).copied().collect(),
-        is_last: number + 1 == count,
-    };
-    (0..count).map(batch).collect()
-}
-
-impl Reader {
-    async fn open(
-        self: Arc<Self>,
-        job: Job,
-        partial: Option<Index>,
-        location: Option<Location>,
-    ) -> Result<Opened> {
-        let is_dropped = job.read == BlockSet::Empty && job.cleared == BlockSet::Full;
-        let Some(at) = location.filter(|_| partial.is_none() && !is_dropped) else {
-            let index = partial.unwrap_or_default();
-            return Ok(Opened { job, index, location: None, is_damaged: false });
-        };
-        let Some(mut index) = pack_reader::read_index(&self.repository, job.chunk, at).await?
-        else {
-            let job = if job.cleared == BlockSet::Full { job } else { Job::read_all(job.chunk) };
-            return Ok(Opened { job, index: Index::default(), location: None, is_damaged: true });
-        };
-        let Some(packs) = &self.packs else {
-            return Ok(Opened { job, index, location, is_damaged: false });
-        };
-        // The index equals the snapshot, so only its damaged blocks are read.
-        let damaged = index.0.extract_if(.., |_, entry| !packs.has_sound_block(entry));
-        let read = damaged.map(|(block, _)| block).collect();
-        let job = Job { chunk: job.chunk, read, cleared: BlockSet::Empty };
-        Ok(Opened { job, index, location: None, is_damaged: false })
-    }
-
-    async fn encode(self: Arc<Self>, batch: Batch) -> Result<(Batch, Vec<Encoded>)> {
-        let (chunk, index) = (batch.opened.job.chunk, &batch.opened.index);
-        let current = read_blocks(&*self.source, &self.snapshot, chunk, &batch.blocks).await?;
-        let mut before = BTreeMap::new();
-        if let Some(earlier) = &self.earlier {
-            let mut known = batch.blocks.clone();
-            known.retain(|block| index.0.contains_key(block));
-            // Without the earlier content, the whole block is sent.
-            before = read_blocks(&*self.source, earlier, chunk, &known).await.unwrap_or_default();
-        }
-        let key = Arc::clone(&self.repository.key);
-        let work = move || {
-            let mut encoder = Encoder::new();
-            let encode = |(block, bytes): (&u16, &Bytes)| {
-                let before = before.get(block).map(|bytes| &bytes[..]);
-                encode(&key, &mut encoder, bytes, batch.opened.index.0.get(block), before)
-            };
-            let encoded: Vec<Encoded> = current.iter().map(encode).collect();
-            (batch, encoded)
-        };
-        Ok(self.repository.world.blocking(work).await)
     }
 }

@@ -34,6 +34,7 @@ impl Encoded {
         writer: &mut PackWriter,
         (chunk, block): (u64, u16),
         index: &mut Index,
+        has_spare: bool,
     ) -> Result<()> {
         match self {
             Self::Unchanged => {}
@@ -41,7 +42,7 @@ impl Encoded {
             Self::Changed { fingerprint, kept: mut frames, new } => {
                 if let Some((pages, bytes)) = new {
                     let content = Content::Pages { address: address(chunk, block), pages };
-                    let location = writer.append(content, &bytes).await?;
+                    let location = writer.append(content, &bytes, has_spare).await?;
                     frames.push(Frame { location, stored: pages, used: pages });
                 }
                 index.0.insert(block, Entry { fingerprint, frames });

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blockstore::{BLOCK, changes::ChangedChunk};
+use blockstore::{BLOCK, CHUNK, changes::ChangedChunk};
 use futures_util::TryStreamExt as _;
 
 use super::source::Source;
@@ -73,6 +73,8 @@ pub(super) struct Plan {
     /// Updates the chunks of the checkpoint. Its table may have a partial chunk.
     pub(super) resume: Update,
     pub(super) rest: Update,
+    /// The base or the checkpoint has no spares.
+    pub(super) lacks_spares: bool,
 }
 
 impl Plan {
@@ -83,6 +85,7 @@ impl Plan {
         has_base_snapshot: bool,
         checkpoint: Option<Manifest>,
     ) -> Result<Self> {
+        let lacks_spares = base.iter().chain(&checkpoint).any(|it| !it.summary.has_spares);
         let (mut done, mut resume) = (BTreeMap::new(), Update::default());
         if let Some(Manifest { summary, table, .. }) = checkpoint {
             let since = Some(summary.snapshot).filter(|it| source.has_snapshot(it));
@@ -103,7 +106,7 @@ impl Plan {
         let partial = partial_chunk(&resume.table);
         let is_wanted = |chunk| resume.table.find(chunk).is_none() && Some(chunk) != partial;
         let jobs = jobs(source, since.as_ref(), snapshot, &table, is_wanted).await?;
-        Ok(Self { done, resume, rest: Update { table, snapshot: since, jobs } })
+        Ok(Self { done, resume, rest: Update { table, snapshot: since, jobs }, lacks_spares })
     }
 }
 
@@ -132,6 +135,24 @@ async fn jobs(
         let clear = |chunk| Job { chunk, read: BlockSet::Empty, cleared: BlockSet::Full };
         jobs.extend(gone.into_iter().map(clear));
         jobs.sort_by_key(|job| job.chunk);
+    } else {
+        add_unreadable(&mut jobs, table, is_wanted);
     }
     Ok(jobs)
+}
+
+/// Makes `jobs` read again what the volume could not read for `table`. It may have been repaired, or
+/// belong to a file that has got its first name.
+fn add_unreadable(jobs: &mut Vec<Job>, table: &Table, is_wanted: impl Fn(u64) -> bool) {
+    let mut all = table.unreadable.clone();
+    all.merge(&table.unused.ranges);
+    let ranges = &all.ranges;
+    let chunks = ranges.iter().flat_map(|range| range.start / CHUNK..range.end.div_ceil(CHUNK));
+    for chunk in chunks.filter(|chunk| is_wanted(*chunk)).collect::<BTreeSet<u64>>() {
+        let read = BlockSet::of_sorted(chunk, ranges);
+        match jobs.binary_search_by_key(&chunk, |job| job.chunk) {
+            Ok(at) => jobs[at].read = jobs[at].read.iter().chain(read.iter()).collect(),
+            Err(at) => jobs.insert(at, Job { chunk, read, cleared: BlockSet::Empty }),
+        }
+    }
 }

@@ -22,10 +22,11 @@ use crate::{
         manifest::{Manifest, SnapshotInfo, Table},
     },
     meter::{Meter, Step},
-    pack_reader::{self, BATCH_BLOCKS},
+    pack_reader::{self, BATCH_BLOCKS, Spares},
     pack_writer::PackWriter,
+    packs::Packs,
     repository::{Backup, ManifestObject, Repository},
-    scan::{Packs, Scanned, Window},
+    scan::{Scanned, Window},
 };
 
 struct Repair<'a> {
@@ -101,7 +102,8 @@ impl Repair<'_> {
             let Some(old) = old else { continue };
             let blocks: Vec<u16> = job.read.iter().collect();
             let index = self.rebuild(source, &summary.snapshot, (job.chunk, old), &blocks).await?;
-            self.replaced.insert(old, self.writer.append_index(job.chunk, &index).await?);
+            let new = self.writer.append_index(job.chunk, &index, old.has_spare).await?;
+            self.replaced.insert(old, new);
         }
         self.flush().await?;
         table.replace_indexes(&self.replaced);
@@ -118,7 +120,8 @@ impl Repair<'_> {
         stored: &[u16],
     ) -> Result<Index> {
         let key = &self.repository.key;
-        let known = pack_reader::read_index(self.repository, chunk, old).await?;
+        let (known, _) = pack_reader::read_index(self.repository, chunk, old).await?;
+        let has_spare = old.has_spare && source.is_metadata(chunk);
         let is_known = |block: &u16| known.as_ref().is_none_or(|it| it.0.contains_key(block));
         let mut index = known.clone().unwrap_or_default();
         index.0.retain(|_, entry| self.packs.has_sound_block(entry));
@@ -130,7 +133,7 @@ impl Repair<'_> {
             for (block, bytes) in read_blocks(source, snapshot, chunk, batch).await? {
                 index.0.extend(donor.0.get(&block).map(|entry| (block, entry.clone())));
                 let encoded = encode(key, &mut encoder, &bytes, index.0.get(&block), None);
-                encoded.store(&mut self.writer, (chunk, block), &mut index).await?;
+                encoded.store(&mut self.writer, (chunk, block), &mut index, has_spare).await?;
             }
         }
         // A snapshot that has lost a block must not change the backup.
@@ -149,7 +152,7 @@ impl Repair<'_> {
             let window = Window::read(self.repository, manifests, start).await?;
             next = window.next;
             self.meter.progress.begin(Step::Scan, window.len());
-            let mut indexes = window.scan(self.repository);
+            let mut indexes = window.scan(self.repository, Spares::IfNeeded);
             while let Some(scanned) = indexes.try_next().await? {
                 if !self.packs.has_sound_chunk(&scanned)
                     && !self.replaced.contains_key(&scanned.location)
@@ -173,7 +176,8 @@ impl Repair<'_> {
             }
         }
         if has_changed {
-            self.replaced.insert(location, self.writer.append_index(chunk, &index).await?);
+            let new = self.writer.append_index(chunk, &index, location.has_spare).await?;
+            self.replaced.insert(location, new);
         }
         Ok(())
     }
@@ -183,7 +187,7 @@ impl Repair<'_> {
         let (mut indexes, locations) =
             (Vec::new(), self.donors.iter().map(|it| it.index_of(chunk)));
         for at in locations.flatten().collect::<Vec<_>>() {
-            indexes.extend(pack_reader::read_index(self.repository, chunk, at).await?);
+            indexes.extend(pack_reader::read_index(self.repository, chunk, at).await?.0);
         }
         for index in &mut indexes {
             index.0.retain(|_, entry| self.packs.has_sound_block(entry));

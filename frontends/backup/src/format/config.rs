@@ -5,11 +5,14 @@ use world::internal::hex;
 
 use super::key::Key;
 
-/// The version of the format that this release reads and writes.
-pub(crate) const VERSION: u32 = 1;
+/// The version without spares and incomplete backups. A repository keeps it until its upgrade.
+pub(crate) const FIRST_VERSION: u32 = 1;
+/// The version of a new repository.
+pub(crate) const VERSION: u32 = 2;
 const FIRST_LINE: &str = "plumeria backup repository\n";
 
 pub(crate) struct Config {
+    pub(crate) version: u32,
     /// Eight hexadecimal digits.
     pub(crate) id: String,
     key_check: String,
@@ -23,9 +26,8 @@ pub(crate) enum Unusable {
 }
 
 impl Config {
-    pub(crate) fn new(id: [u8; 4], key: &Key) -> Self {
-        let id = hex::encode(&id);
-        Self { key_check: hex::encode(&key.check_value(&id)), id }
+    pub(crate) fn new(version: u32, id: String, key: &Key) -> Self {
+        Self { version, key_check: hex::encode(&key.check_value(&id)), id }
     }
 
     pub(crate) fn accepts(&self, key: &Key) -> bool {
@@ -33,8 +35,8 @@ impl Config {
     }
 
     pub(crate) fn encode(&self) -> String {
-        let Self { id, key_check } = self;
-        with_checksum(&format!("{FIRST_LINE}version {VERSION}\nid {id}\nkey-check {key_check}\n"))
+        let Self { version, id, key_check } = self;
+        with_checksum(&format!("{FIRST_LINE}version {version}\nid {id}\nkey-check {key_check}\n"))
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, Unusable> {
@@ -47,12 +49,12 @@ impl Config {
             let mut values = body.lines().filter_map(|line| line.strip_prefix(name));
             values.find_map(|rest| rest.strip_prefix(' ')).ok_or(Unusable::Damaged)
         };
-        match field("version")?.parse().map_err(|_| Unusable::Damaged)? {
-            VERSION => {}
-            other => return Err(Unusable::Version(other)),
+        let version = field("version")?.parse().map_err(|_| Unusable::Damaged)?;
+        if !(FIRST_VERSION..=VERSION).contains(&version) {
+            return Err(Unusable::Version(version));
         }
         let id = hex::decode::<4>(field("id")?).ok_or(Unusable::Damaged)?;
-        Ok(Self { id: hex::encode(&id), key_check: field("key-check")?.to_owned() })
+        Ok(Self { version, id: hex::encode(&id), key_check: field("key-check")?.to_owned() })
     }
 }
 

@@ -12,6 +12,8 @@ use super::{
 
 /// Limit on a decompressed index, and on any frame in a pack.
 const MAX_BYTES: usize = 1 << 20;
+/// The size of the field for the length of a frame.
+const LENGTH_BYTES: usize = 3;
 
 /// The place of a frame.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -19,6 +21,8 @@ pub(crate) struct Location {
     pub(crate) pack: PackId,
     pub(crate) offset: u32,
     pub(crate) length: u32,
+    /// The pack is stored twice.
+    pub(crate) has_spare: bool,
 }
 
 impl Location {
@@ -29,14 +33,16 @@ impl Location {
     pub(super) fn encode(self, into: &mut Vec<u8>) {
         into.extend_from_slice(&self.pack.0);
         into.extend_from_slice(&self.offset.to_le_bytes());
-        into.extend_from_slice(&self.length.to_le_bytes());
+        into.extend_from_slice(&self.length.to_le_bytes()[..LENGTH_BYTES]);
+        into.push(self.has_spare.into());
     }
 
     pub(super) fn decode(from: &mut &[u8]) -> Option<Self> {
         let location = Self {
             pack: PackId(take_array(from)?),
             offset: from.try_get_u32_le().ok()?,
-            length: from.try_get_u32_le().ok()?,
+            length: from.try_get_uint_le(LENGTH_BYTES).ok()? as u32,
+            has_spare: from.try_get_u8().ok().filter(|spares| *spares <= 1)? == 1,
         };
         (TAG_BYTES..=MAX_BYTES).contains(&(location.length as usize)).then_some(location)
     }

@@ -10,10 +10,11 @@ use super::{
     MAX_CHUNKS,
     ancestry::{Ancestry, Point},
     compress,
+    damage::Damage,
     first_block::FirstBlock,
     index::{Index, Location},
     key::{Content, Key, TAG_BYTES},
-    names::ManifestName,
+    names::{Kind, ManifestName},
 };
 
 /// The summary lies within this many bytes from the start of the object.
@@ -77,6 +78,15 @@ pub struct Summary {
     pub size_bytes: u64,
     /// The size of the packs that the backup wrote.
     pub added_bytes: u64,
+    /// The size of the pages that the volume could not read. The backup is incomplete unless that is 0.
+    #[serde(default)]
+    pub unreadable_bytes: u64,
+    /// The size of [`Table::unused`].
+    #[serde(default)]
+    pub(crate) unused_bytes: u64,
+    /// The manifest, the indexes and the volume's metadata are stored twice.
+    #[serde(default)]
+    pub(crate) has_spares: bool,
     /// Release 0.3.0 writes none of the following.
     #[serde(default)]
     pub(crate) ancestry: Option<Ancestry>,
@@ -100,6 +110,9 @@ impl Summary {
             is_full: false,
             size_bytes: 0,
             added_bytes: 0,
+            unreadable_bytes: 0,
+            unused_bytes: 0,
+            has_spares: false,
             ancestry: None,
             repository: None,
             earlier: Vec::new(),
@@ -137,6 +150,10 @@ pub(crate) struct Table {
     pub(crate) chunks: Vec<Chunk>,
     /// In a checkpoint: the chunk that was being copied. Any of its entries may be out of date.
     pub(crate) partial: Option<(u64, Index)>,
+    /// The pages that the volume could not read. The indexes take them for zeros.
+    pub(crate) unreadable: Damage,
+    /// Such pages that no file used. The backup is complete without them.
+    pub(crate) unused: Damage,
 }
 
 impl Table {
@@ -161,7 +178,11 @@ impl Table {
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut bytes = (self.chunks.len() as u64).to_le_bytes().to_vec();
+        let mut bytes = Vec::new();
+        for range in self.unreadable.ranges.iter().chain(&self.unused.ranges) {
+            bytes.extend([range.start, range.end].map(u64::to_le_bytes).as_flattened());
+        }
+        bytes.extend_from_slice(&(self.chunks.len() as u64).to_le_bytes());
         for Chunk { number, pages, index } in &self.chunks {
             bytes.extend_from_slice(&number.to_le_bytes());
             bytes.extend_from_slice(&pages.to_le_bytes());
@@ -176,8 +197,10 @@ impl Table {
         bytes
     }
 
-    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let (mut from, mut table, mut next) = (bytes, Self::default(), 0);
+    pub(crate) fn decode(mut from: &[u8], summary: &Summary) -> Option<Self> {
+        let unreadable = decode_ranges(&mut from, summary.unreadable_bytes)?;
+        let unused = decode_ranges(&mut from, summary.unused_bytes)?;
+        let (mut table, mut next) = (Self { unreadable, unused, ..Self::default() }, 0);
         for _ in 0..from.try_get_u64_le().ok()? {
             let number =
                 from.try_get_u64_le().ok().filter(|number| (next..MAX_CHUNKS).contains(number))?;
@@ -195,6 +218,19 @@ impl Table {
     }
 }
 
+/// Reads ascending ranges until they add up to `bytes`.
+fn decode_ranges(from: &mut &[u8], bytes: u64) -> Option<Damage> {
+    let mut damage = Damage::default();
+    while damage.bytes < bytes {
+        let range = from.try_get_u64_le().ok()?..from.try_get_u64_le().ok()?;
+        if range.is_empty() || damage.ranges.last().is_some_and(|last| range.start < last.end) {
+            return None;
+        }
+        damage.add(range);
+    }
+    Some(damage)
+}
+
 /// The contents of a manifest's object.
 #[derive(Clone, Debug)]
 pub(crate) struct Manifest {
@@ -204,7 +240,13 @@ pub(crate) struct Manifest {
 }
 
 impl Manifest {
+    pub(crate) fn has_spare(&self) -> bool {
+        self.summary.has_spares && self.name.kind == Kind::Backup
+    }
+
     pub(crate) fn seal(&self, key: &Key) -> Vec<u8> {
+        assert_eq!(self.summary.unreadable_bytes, self.table.unreadable.bytes);
+        assert_eq!(self.summary.unused_bytes, self.table.unused.bytes);
         let cipher = key.cipher(self.name);
         let summary = serde_json::to_vec(&self.summary).expect("a summary has no map");
         let mut object = ((summary.len() + TAG_BYTES) as u32).to_le_bytes().to_vec();
@@ -216,7 +258,7 @@ impl Manifest {
     pub(crate) fn open(key: &Key, name: ManifestName, object: &[u8]) -> Option<Self> {
         let (summary, end) = open_summary(key, name, object)?;
         let compressed = key.cipher(name).open(end, Content::Table, &object[end..])?;
-        let table = Table::decode(&zstd::decode_all(&compressed[..]).ok()?)?;
+        let table = Table::decode(&zstd::decode_all(&compressed[..]).ok()?, &summary)?;
         Some(Self { name, summary, table })
     }
 }

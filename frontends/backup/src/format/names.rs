@@ -11,12 +11,44 @@ pub(crate) const PENDING: &str = "pending";
 pub(crate) const DAMAGED: &str = "damaged";
 pub(crate) const CHECKS: &str = "checks";
 pub(crate) const HELD: &str = "held";
+pub(crate) const REMOVING: &str = "removing";
+pub(crate) const SPARE_PACKS: &str = "spares/packs";
+pub(crate) const SPARE_BACKUPS: &str = "spares/backups";
+const SPARES: &str = "spares/";
 
 pub(crate) fn random<const N: usize>(rng: &dyn Rng) -> [u8; N] {
     let mut bytes = [0; N];
     rng.fill(&mut bytes);
     bytes
 }
+
+/// One of the objects that hold a pack or a manifest. Both have the same bytes.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Instance {
+    Original,
+    Spare,
+}
+
+impl Instance {
+    pub(crate) const fn all(has_spare: bool) -> &'static [Self] {
+        if has_spare { &[Self::Original, Self::Spare] } else { &[Self::Original] }
+    }
+
+    pub(crate) fn name(self, original: impl fmt::Display) -> String {
+        match self {
+            Self::Original => original.to_string(),
+            Self::Spare => format!("{SPARES}{original}"),
+        }
+    }
+
+    /// The inverse of [`Self::name`].
+    pub(crate) fn split(name: &str) -> (Self, &str) {
+        name.strip_prefix(SPARES).map_or((Self::Original, name), |rest| (Self::Spare, rest))
+    }
+}
+
+/// One object of a pack.
+pub(crate) type PackObject = (PackId, Instance);
 
 /// Identifies a pack. It is displayed as the name of its object.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -68,6 +100,11 @@ impl Kind {
             Self::Backup => "backups",
             Self::Checkpoint => "checkpoints",
         }
+    }
+
+    /// The objects that such a manifest can have.
+    pub(crate) const fn instances(self) -> &'static [Instance] {
+        Instance::all(matches!(self, Self::Backup))
     }
 }
 
@@ -147,6 +184,22 @@ impl DamageMarker {
 impl fmt::Display for DamageMarker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{DAMAGED}/{}", hex::encode(&self.0.0))
+    }
+}
+
+/// The name of an empty object which says that a prune has begun to delete a backup's manifest.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct RemovalMarker(pub(crate) BackupId);
+
+impl RemovalMarker {
+    pub(crate) fn parse(name: &str) -> Option<Self> {
+        BackupId::parse(name.strip_prefix(REMOVING)?.strip_prefix('/')?).map(Self)
+    }
+}
+
+impl fmt::Display for RemovalMarker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{REMOVING}/{}", self.0)
     }
 }
 

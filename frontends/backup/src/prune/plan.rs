@@ -2,14 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use super::{PruneRequest, mark::mark, unfinished};
+use super::{
+    PruneRequest,
+    mark::{Unsound, mark},
+    unfinished,
+};
 use crate::{
     error::{Error, Result},
     format::names::{BackupId, Kind, ManifestName, PackId},
     held::Held,
     meter::Meter,
+    packs::Packs,
     repository::{Backup, Folder, Listing, ManifestObject, Repository, current},
-    scan::Packs,
     verify::{Checker, Depth},
 };
 
@@ -26,6 +30,8 @@ pub(super) struct Plan {
     pub(super) held: Held,
     /// The packs that are neither deleted nor emptied, however little of them is used.
     pub(super) pinned: BTreeSet<PackId>,
+    /// The packs that are emptied because they or their spares are lost.
+    pub(super) weak: BTreeSet<PackId>,
 }
 
 impl Plan {
@@ -40,7 +46,7 @@ impl Plan {
         let listing = repository.summaries(current(&folder.confirmed)).await?;
         let mut plan = Self::select(&folder, &listing, request, &[], &Held::default());
         let is_sound = match mark(repository, &plan.manifests, packs, meter).await {
-            Ok(unsound) => unsound.is_empty() && listing.unreadable.is_empty(),
+            Ok(it) => it.damaged.is_empty() && it.weak.is_empty() && listing.unreadable.is_empty(),
             Err(Error::Damaged(_)) => false,
             Err(error) => return Err(error),
         };
@@ -83,13 +89,14 @@ impl Plan {
         let held = Held::read(repository, &opaque).await?;
         let mut plan = Self::select(folder, listing, request, &damaged, &held);
         plan.set_unreadable_aside(repository).await?;
-        plan.pinned = mark(repository, &plan.manifests, packs, meter).await?;
+        Unsound { damaged: plan.pinned, weak: plan.weak } =
+            mark(repository, &plan.manifests, packs, meter).await?;
         plan.pinned.extend(packs.listed.iter().map(|pack| pack.id).filter(|id| held.has_pack(*id)));
         Ok(Self { held, ..plan })
     }
 
-    /// The `damaged` backups displace no others, because each may have what the others lack. A whole
-    /// backup stays while its data is `held`.
+    /// The `damaged` backups displace no others, because each may have what the others lack. An
+    /// incomplete one displaces only its like. A whole backup stays while its data is `held`.
     fn select(
         folder: &Folder,
         listing: &Listing,
@@ -98,21 +105,24 @@ impl Plan {
         held: &Held,
     ) -> Self {
         // Backups that are removed by their IDs do not count for the retention.
-        let retain = |also: Option<BackupId>| {
-            let counts =
-                |id| !request.remove.contains(&id) && (also == Some(id) || !damaged.contains(&id));
-            let backups: Vec<&Backup> = listing.backups.iter().filter(|it| counts(it.id)).collect();
+        let retain = |counts: &dyn Fn(&Backup) -> bool| {
+            let remaining = listing.backups.iter().filter(|it| !request.remove.contains(&it.id));
+            let backups: Vec<&Backup> = remaining.filter(|it| counts(it)).collect();
             let is_kept =
                 request.retention.keeps(&backups.iter().map(|it| &it.summary).collect::<Vec<_>>());
             let kept = backups.into_iter().zip(is_kept);
             kept.filter(|(it, is_kept)| *is_kept || !request.covers(&it.summary))
                 .map(|(it, _)| it.id)
         };
-        let survives = |id: &BackupId| retain(Some(*id)).any(|kept| kept == *id);
+        let is_sound = |it: &Backup| !damaged.contains(&it.id);
+        let is_whole = |it: &Backup| is_sound(it) && it.summary.unreadable_bytes == 0;
+        let survives =
+            |id: &BackupId| retain(&|it| it.id == *id || is_whole(it)).any(|kept| kept == *id);
         let is_held = |id: &BackupId| {
             held.has_backup(*id) && !damaged.contains(id) && !request.remove.contains(id)
         };
-        let ids: BTreeSet<BackupId> = retain(None)
+        let ids: BTreeSet<BackupId> = retain(&is_whole)
+            .chain(retain(&is_sound))
             .chain(damaged.iter().copied().filter(survives))
             .chain(listing.backups.iter().map(|it| it.id).filter(is_held))
             .collect();
@@ -159,6 +169,6 @@ async fn find_damage(
     let (loadable, unloadable) = repository.split_loadable(listing.backups.clone()).await?;
     let mut checker = Checker::new(repository, packs, Depth::Indexes, meter);
     let checked = checker.check(loadable).await?;
-    let damaged = checked.iter().filter(|it| it.damage.bytes > 0).map(|it| it.backup.id);
+    let damaged = checked.iter().filter(|it| it.has_lost_data()).map(|it| it.backup.id);
     Ok((damaged.chain(unloadable).collect(), checker.with_lost_index))
 }

@@ -1,4 +1,4 @@
-//! Moves the frames that are in use out of packs that are mostly unused.
+//! Moves the frames that are in use out of packs that are mostly unused, or that lack a spare.
 //!
 //! A frame that moves needs new indexes, and those need new revisions of the manifests.
 
@@ -11,17 +11,16 @@ use super::revisions;
 use crate::{
     error::Result,
     format::{
-        address,
         index::{Index, Location},
-        key::Content,
-        names::{DamageMarker, PackId},
+        names::{DamageMarker, Instance, PackId},
     },
     lock::Lock,
     meter::{Meter, Step},
-    pack_reader,
+    pack_reader::{self, Frames, Spares},
     pack_writer::PackWriter,
+    packs::Packs,
     repository::{ManifestObject, Repository},
-    scan::{Packs, Scanned, Window},
+    scan::{Scanned, Window},
 };
 
 /// The number of frames that are fetched together.
@@ -43,19 +42,42 @@ pub(super) fn select(packs: &Packs, pinned: &BTreeSet<PackId>, limit: u64) -> BT
     within_limit.map(|pack| pack.id).collect()
 }
 
-/// Empties the `sparse` packs, and lowers the used bytes in `packs` by what has moved. Returns the
-/// size of the new packs. After an error, `packs` is invalid.
+/// Which frames move.
+#[derive(Clone, Copy)]
+pub(super) enum Goal<'a> {
+    /// Those of these packs.
+    Empty(&'a BTreeSet<PackId>),
+    /// The indexes without a spare, and such pages of the chunks for which the function holds.
+    AddSpares(fn(u64) -> bool),
+}
+
+impl Goal<'_> {
+    /// Whether a frame moves. `chunk` is that of its pages; `None` for an index.
+    fn moves(self, at: Location, chunk: Option<u64>) -> bool {
+        match self {
+            Self::Empty(packs) => packs.contains(&at.pack),
+            Self::AddSpares(is_metadata) => !at.has_spare && chunk.is_none_or(is_metadata),
+        }
+    }
+
+    const fn adds_spares(self) -> bool {
+        matches!(self, Self::AddSpares(_))
+    }
+}
+
+/// Moves frames, and lowers the used bytes in `packs` by what has moved. Returns the size of the new
+/// packs. After an error, `packs` is invalid.
 pub(super) async fn run(
     repository: &Repository,
     lock: &Lock,
     mut manifests: Vec<ManifestObject>,
     packs: &mut Packs,
-    sparse: &BTreeSet<PackId>,
+    goal: Goal<'_>,
     meter: &Meter,
 ) -> Result<u64> {
     let writer = PackWriter::new(repository, meter);
     let (moved, damaged) = (BTreeMap::new(), BTreeSet::new());
-    let mut mover = Mover { repository, meter, writer, packs, sparse, moved, damaged };
+    let mut mover = Mover { repository, meter, writer, packs, goal, moved, damaged };
     let mut next = Some(0);
     while let Some(start) = next {
         let window = Window::read(repository, &manifests, start).await?;
@@ -68,9 +90,10 @@ pub(super) async fn run(
                 return Err(error);
             }
         };
-        if !indexes.is_empty() {
+        let has_spares = goal.adds_spares() && next.is_none();
+        if !indexes.is_empty() || has_spares {
             for object in &mut manifests {
-                *object = revise(repository, lock, *object, &indexes).await?;
+                *object = revise(repository, lock, *object, &indexes, has_spares).await?;
             }
         }
     }
@@ -82,7 +105,7 @@ struct Mover<'a> {
     meter: &'a Meter,
     writer: PackWriter,
     packs: &'a mut Packs,
-    sparse: &'a BTreeSet<PackId>,
+    goal: Goal<'a>,
     /// The new places of the frames of the current chunk.
     moved: BTreeMap<Location, Location>,
     /// The packs in which a frame has turned out to be damaged.
@@ -93,15 +116,19 @@ impl Mover<'_> {
     /// Returns the new place of each index that has changed. All new packs are durable.
     async fn move_window(&mut self, window: Window) -> Result<BTreeMap<Location, Location>> {
         self.meter.progress.begin(Step::Scan, window.len());
-        let (mut indexes, mut replaced) = (window.scan(self.repository), BTreeMap::new());
-        while let Some(Scanned { chunk, location, index, is_first }) = indexes.try_next().await? {
+        let (mut indexes, mut replaced) =
+            (window.scan(self.repository, Spares::IfNeeded), BTreeMap::new());
+        while let Some(Scanned { chunk, location, index, is_first, .. }) =
+            indexes.try_next().await?
+        {
             if is_first {
                 self.moved.clear();
             }
-            // Only a revision that has been replaced can have an unreadable index here.
             let Some(mut index) = index else { continue };
-            if self.move_frames(chunk, &mut index).await? || self.sparse.contains(&location.pack) {
-                replaced.insert(location, self.writer.append_index(chunk, &index).await?);
+            if self.move_frames(chunk, &mut index).await? || self.goal.moves(location, None) {
+                let has_spare = location.has_spare || self.goal.adds_spares();
+                replaced
+                    .insert(location, self.writer.append_index(chunk, &index, has_spare).await?);
                 self.release(location);
             }
             self.meter.progress.advance(1);
@@ -115,26 +142,25 @@ impl Mover<'_> {
         for (block, entry) in &index.0 {
             for frame in &entry.frames {
                 let at = frame.location;
-                if self.sparse.contains(&at.pack) && !self.moved.contains_key(&at) {
-                    let address = address(chunk, *block);
-                    pending.push((at, Content::Pages { address, pages: frame.stored }));
+                if self.goal.moves(at, Some(chunk)) && !self.moved.contains_key(&at) {
+                    pending.push(pack_reader::describe(chunk, *block, frame));
                 }
             }
         }
         for batch in pending.chunks(BATCH_FRAMES) {
-            let locations = batch.iter().map(|(at, _)| *at).collect();
-            let fetched = pack_reader::fetch(self.repository, locations).await?;
+            let frames = Frames::read(self.repository, batch.to_vec(), Spares::IfNeeded).await?;
             for (at, content) in batch {
-                let Some(plain) = fetched.open(&self.repository.key, *at, *content) else {
+                let Some(plain) = frames.get(*at) else {
                     // The frame stays, and so does its pack.
                     if self.damaged.insert(at.pack) {
-                        tracing::warn!(error = %self.repository.damage(at.pack), "cannot empty a pack");
+                        tracing::warn!(error = %self.repository.damage(at.pack), "cannot copy from a pack");
                         let marker = DamageMarker(at.pack).to_string();
                         self.repository.store.put(&marker, Bytes::new()).await?;
                     }
                     continue;
                 };
-                let new = self.writer.append(*content, &plain).await?;
+                let has_spare = at.has_spare || self.goal.adds_spares();
+                let new = self.writer.append(*content, plain, has_spare).await?;
                 self.moved.insert(*at, new);
                 self.release(*at);
             }
@@ -158,23 +184,28 @@ impl Mover<'_> {
     /// Deletes the packs that no manifest uses yet. They may be what has filled the storage.
     async fn discard_new_packs(&mut self) {
         self.writer.settle().await;
-        for Location { pack, .. } in &self.writer.written_packs {
-            if self.repository.store.delete(&pack.to_string()).await.is_err() {
-                return;
+        for Location { pack, has_spare, .. } in &self.writer.written_packs {
+            for instance in Instance::all(*has_spare) {
+                if self.repository.store.delete(&instance.name(pack)).await.is_err() {
+                    return;
+                }
             }
         }
     }
 }
 
-/// Replaces a manifest with one that uses the new `indexes`, if it uses any of the old ones.
+/// Replaces a manifest with one that uses the new `indexes`, if it uses any of the old ones, or
+/// does not say yet that it `has_spares`.
 async fn revise(
     repository: &Repository,
     lock: &Lock,
     object: ManifestObject,
     indexes: &BTreeMap<Location, Location>,
+    has_spares: bool,
 ) -> Result<ManifestObject> {
     let mut manifest = repository.load(object).await?;
-    if !manifest.table.replace_indexes(indexes) {
+    let gains_spares = has_spares && !std::mem::replace(&mut manifest.summary.has_spares, true);
+    if !manifest.table.replace_indexes(indexes) && !gains_spares {
         return Ok(object);
     }
     revisions::replace(repository, lock, manifest, &[object]).await

@@ -9,8 +9,8 @@ use crate::{
     format::{manifest::Manifest, names::Kind},
     lock::Lock,
     meter::Meter,
+    packs::Packs,
     repository::{Backup, ManifestObject, Repository},
-    scan::Packs,
     verify::{Checker, Depth, Share},
 };
 
@@ -25,13 +25,13 @@ pub(super) async fn replace(
     manifest.name = greatest.next(repository.world.rng());
     let new = lock.publish(manifest).await?;
     for object in old {
-        repository.store.delete(&object.name.to_string()).await?;
+        repository.delete_manifest(object.name).await?;
     }
     Ok(new)
 }
 
 /// Replaces the revisions of each backup that a repair or an interrupted prune has left with
-/// several. If the storage is full, they stay.
+/// several, or whose manifest has lost one of its two objects. If the storage is full, they stay.
 pub(super) async fn settle(
     repository: &Repository,
     lock: &Lock,
@@ -56,15 +56,21 @@ pub(super) async fn settle(
 }
 
 /// The greatest revision that has all its packs, or else the greatest that can be read. An earlier
-/// one must have intact data too. Returns `None` for a single revision.
+/// one must have intact data too. Returns `None` for a single revision that needs no repair.
 async fn best_revision(
     repository: &Repository,
     revisions: &[ManifestObject],
     packs: &Packs,
     meter: &Meter,
 ) -> Result<Option<Manifest>> {
-    if revisions.len() == 1 {
-        return Ok(None);
+    if let [only] = *revisions {
+        return match repository.load(only).await {
+            Ok(it) if it.has_spare() && !repository.faulty_objects(only).await?.is_empty() => {
+                Ok(Some(it))
+            }
+            Ok(_) | Err(Error::Damaged(_)) => Ok(None),
+            Err(error) => Err(error),
+        };
     }
     for (age, object) in revisions.iter().rev().enumerate() {
         if packs_if_complete(repository, *object, packs, meter).await?.is_none() {
@@ -75,7 +81,7 @@ async fn best_revision(
             Backup { id: object.name.id, summary: manifest.summary.clone(), object: *object };
         // No check covers a replaced revision, and a repair has replaced it because of rot.
         let mut checker = Checker::new(repository, packs, Depth::Data(Share::ALL), meter);
-        if age == 0 || checker.check(vec![backup]).await?.iter().all(|it| it.damage.bytes == 0) {
+        if age == 0 || checker.check(vec![backup]).await?.iter().all(|it| !it.has_lost_data()) {
             return Ok(Some(manifest));
         }
     }

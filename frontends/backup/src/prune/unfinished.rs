@@ -10,8 +10,8 @@ use crate::{
     error::Result,
     format::names::{Kind, ManifestName, PackId},
     meter::Meter,
+    packs::Packs,
     repository::{Backup, Folder, Repository},
-    scan::Packs,
 };
 
 /// How long checkpoints, pending manifests and their markers are kept.

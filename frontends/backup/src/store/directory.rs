@@ -26,7 +26,7 @@ use world::{Disk, File, OpenMode, World, buffer::ALIGNMENT};
 use super::{Backend, Object};
 use crate::{
     error::Result,
-    format::names::{CONFIG, ManifestName, PACKS, PackId},
+    format::names::{CONFIG, Instance, ManifestName, PACKS, PackId, SPARE_PACKS},
 };
 
 /// Ends the name of a file until it is complete.
@@ -77,7 +77,9 @@ impl Root {
         name: &str,
         result: io::Result<T>,
     ) -> io::Result<Option<T>> {
-        let has_data = || PackId::parse(name).is_some() || ManifestName::parse(name).is_some();
+        let (_, original) = Instance::split(name);
+        let has_data =
+            || PackId::parse(original).is_some() || ManifestName::parse(original).is_some();
         match result {
             Err(error) if is_fault_of_file(&error) && has_data() => {
                 self.require_present(disk)?;
@@ -181,7 +183,7 @@ impl Backend for Directory {
 
     fn list(&self, folder: &'static str) -> BoxStream<'static, Result<Object, String>> {
         let folders = match folder {
-            PACKS => (0..=u8::MAX).map(|number| format!("{PACKS}/{number:02x}")).collect(),
+            PACKS | SPARE_PACKS => (0..=u8::MAX).map(|it| format!("{folder}/{it:02x}")).collect(),
             _ => vec![folder.to_owned()],
         };
         let directory = self.clone();

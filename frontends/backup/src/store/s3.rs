@@ -229,6 +229,7 @@ fn describe(error: &object_store::Error) -> String {
     };
     let message = element(&cause, "Message").unwrap_or_default();
     let remedy = match error {
+        _ if code == "InvalidObjectState" => "; restore the object from its archive".to_owned(),
         object_store::Error::PermissionDenied { .. }
         | object_store::Error::Unauthenticated { .. } => {
             "; check the credentials and AWS_REGION".to_owned()

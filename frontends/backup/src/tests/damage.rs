@@ -1,6 +1,6 @@
 //! Damage is found and never read as data, and a wrong key is no damage.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use blockstore::BLOCK;
 use bytes::Bytes;
@@ -11,7 +11,8 @@ use world::{
 
 use super::{KEY, Site, keep_last, open};
 use crate::{
-    Error, Meter, PruneRequest, TargetState, format::config::with_checksum,
+    Error, Meter, PruneRequest,
+    format::{config::with_checksum, names::Instance},
     internal::unreadable_that_may_be_newest,
 };
 
@@ -24,7 +25,7 @@ pub(super) fn flip(bytes: &Bytes, at: usize) -> Bytes {
 #[test]
 fn verify_names_exactly_the_backups_that_cannot_be_restored() {
     simulate(|world| async move {
-        let start = Site::new(&world, 9).await;
+        let start = Site::old(&world, 9).await;
         start.history(2).await;
         let backups = start.assert_intact().await;
         let objects = start.storage.objects.lock().clone();
@@ -82,15 +83,11 @@ fn restore_that_accepts_loss_keeps_all_intact_blocks() {
         let mut packs = site.storage.objects.lock().clone();
         packs.retain(|_, bytes| bytes.len() as u64 > BLOCK);
         site.storage.objects.lock().remove(packs.keys().next().unwrap());
-        let target = Arc::new(super::volume::Disk::default());
-        let (state, meter) =
-            (TargetState { accepts_loss: true, ..Default::default() }, Meter::default());
-        let lost =
-            site.repository.restore(&backup, state, target.clone(), &meter).await.unwrap().lost;
+        let (pages, lost) = site.restore_with_losses(&backup).await;
         assert_eq!((lost.bytes, &lost), (BLOCK, &site.verify(false).await.backups[0].damage));
         let mut expected = (*site.volume.content_of(&backup.summary.snapshot)).clone();
         expected.retain(|at, _| !lost.ranges[0].contains(at));
-        assert!(*target.pages.lock() == expected);
+        assert!(pages == expected);
     });
 }
 
@@ -139,7 +136,7 @@ fn data_without_manifests_is_damage_and_stays() {
     simulate(|world| async move {
         let site = Site::new(&world, 16).await;
         site.history(2).await;
-        site.storage.objects.lock().retain(|name, _| !name.starts_with("backups"));
+        site.storage.objects.lock().retain(|name, _| !name.contains("backups"));
         assert!(!site.verify(true).await.is_intact());
         assert_eq!(site.prune(&PruneRequest::default()).await.unwrap().freed_bytes, 0);
         site.prune(&PruneRequest { removes_unfinished: true, ..Default::default() }).await.unwrap();
@@ -175,7 +172,9 @@ fn unreadable_backup_blocks_the_choice_only_if_it_may_be_the_newest() {
         start.history(2).await;
         for (backup, is_last) in start.assert_intact().await.iter().zip([false, true]) {
             let site = start.copy().await;
-            site.storage.objects.lock().insert(backup.object.name.to_string(), Bytes::new());
+            for instance in Instance::all(true) {
+                site.storage.objects.lock().insert(instance.name(backup.object.name), Bytes::new());
+            }
             let listing = site.repository.list().await.unwrap();
             let doubt = |volume| unreadable_that_may_be_newest(&listing, Some(volume));
             assert_eq!(doubt(&backup.summary.volume.name), is_last.then_some(backup.id));
@@ -188,7 +187,7 @@ fn unreadable_backup_blocks_the_choice_only_if_it_may_be_the_newest() {
 fn unreadable_manifest_or_index_holds_only_what_is_not_later() {
     simulate(|world| async move {
         for folder in ["backups", "packs"] {
-            let site = Site::new(&world, 11).await;
+            let site = Site::old(&world, 11).await;
             site.volume.write(1 << 30, 16);
             let first = site.create().await.unwrap().backup;
             let mut objects = site.storage.objects.lock().clone();
@@ -248,7 +247,7 @@ fn wrong_key_later_version_and_damage_are_distinguished() {
             storage.objects.lock().insert("config".into(), flip(&config, at));
             assert!(matches!(open(&world, &storage, KEY).await, Err(Error::Damaged(_))), "{at}");
         }
-        let later = with_checksum("plumeria backup repository\nversion 2\n");
+        let later = with_checksum("plumeria backup repository\nversion 3\n");
         storage.objects.lock().insert("config".into(), later.into());
         let refusal = open(&world, &storage, KEY).await.err().unwrap().to_string();
         assert!(refusal.contains("upgrade"), "{refusal}");

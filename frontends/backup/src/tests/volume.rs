@@ -23,7 +23,13 @@ use crate::{Error, SnapshotInfo, Source, Target, error::Result};
 pub(super) type Pages = BTreeMap<u64, Bytes>;
 
 /// The chunks that random changes touch.
-const CHUNKS: [u64; 4] = [0, 1, 1 << 22, 1 << 37];
+const CHUNKS: [u64; 4] = [0, 1, METADATA_CHUNK, 1 << 37];
+
+pub(super) const METADATA_CHUNK: u64 = 1 << 22;
+
+pub(super) fn is_metadata(chunk: u64) -> bool {
+    chunk == METADATA_CHUNK
+}
 
 #[derive(Clone, Default)]
 struct State {
@@ -35,6 +41,10 @@ struct State {
     first_snapshot: usize,
     /// Reads of the snapshots below this position fail.
     first_readable: usize,
+    /// The offsets of the pages that no snapshot can read.
+    rotten: BTreeSet<u64>,
+    /// No file uses them.
+    is_rot_unused: bool,
 }
 
 pub(super) struct Volume(Mutex<State>);
@@ -59,6 +69,10 @@ impl State {
 impl Volume {
     pub(super) fn new(seed: u64) -> Self {
         Self(Mutex::new(State { random: seed, ..State::default() }))
+    }
+
+    pub(super) fn set_rot_unused(&self, is_unused: bool) {
+        self.0.lock().is_rot_unused = is_unused;
     }
 
     pub(super) fn copy(&self) -> Self {
@@ -113,6 +127,10 @@ impl Volume {
         state.first_readable = if is_readable { 0 } else { state.snapshots.len() };
     }
 
+    pub(super) fn set_rotten(&self, pages: &BTreeSet<u64>) {
+        self.0.lock().rotten = pages.clone();
+    }
+
     pub(super) fn content_of(&self, snapshot: &SnapshotInfo) -> Arc<Pages> {
         self.0.lock().snapshots[snapshot.identity.parse::<usize>().unwrap()].clone()
     }
@@ -163,7 +181,22 @@ impl Source for Volume {
         if snapshot.identity.parse::<usize>().unwrap() < self.0.lock().first_readable {
             return Err(Error::Volume("unreachable".into()));
         }
+        if self.0.lock().rotten.range(offset..offset + length).next().is_some() {
+            return Err(Error::Volume("rotten".into()));
+        }
         Ok(read(&self.content_of(snapshot), offset, length))
+    }
+
+    fn is_metadata(&self, chunk: u64) -> bool {
+        is_metadata(chunk)
+    }
+
+    async fn is_unused(&self, _: &SnapshotInfo, _: &[std::ops::Range<u64>]) -> Result<bool> {
+        Ok(self.0.lock().is_rot_unused)
+    }
+
+    fn is_damage(&self, error: &Error) -> bool {
+        error.to_string() == "rotten"
     }
 }
 

@@ -1,4 +1,4 @@
-//! Finds the blocks of each backup that cannot be read.
+//! Finds the pages of each backup that cannot be read.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,44 +6,50 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::{Checked, rotation::Share};
 use crate::{
-    block_set::BlockSet,
-    damage::Damage,
     error::Result,
     format::{
-        index::{Entry, Index, Location},
-        names::{BackupId, PackId},
+        chunk_range,
+        damage::Damage,
+        index::{Entry, Frame, Index, Location},
+        names::{BackupId, Instance, PackObject},
     },
     meter::{Meter, Step},
-    pack_reader::{self, BATCH_BLOCKS},
+    pack_reader::{self, BATCH_BLOCKS, Blocks, Spares},
+    packs::Packs,
     repository::{Backup, ManifestObject, Repository},
-    scan::{Packs, Scanned, Window},
+    scan::{Scanned, Window},
     task,
 };
 
+/// Limit on the ranges of damage that are reported for each backup.
+const MAX_RANGES: usize = 100_000;
 const MAX_CONCURRENT_BATCHES: usize = 16;
 
 /// What a check reads besides the indexes.
 #[derive(Clone, Copy)]
 pub(crate) enum Depth {
-    /// Nothing. All frames in a suspect pack count as damaged.
+    /// The frames in suspect packs that have spares. Those in other suspects count as damaged.
     Indexes,
     /// The frames in suspect packs, and in those of this share.
     Data(Share),
 }
+
+/// The lost pages of each block that has a damaged object. There are none if a spare stands in.
+type Faulty = BTreeMap<u16, u16>;
 
 pub(crate) struct Checker<'a> {
     repository: &'a Repository,
     packs: &'a Packs,
     depth: Depth,
     meter: &'a Meter,
-    /// Whether each entry that was read in the current chunk is intact.
-    seen: BTreeMap<(u16, Entry), bool>,
-    /// The unreadable blocks of each index that has any.
-    damaged: BTreeMap<Location, BlockSet>,
+    /// What each entry that was read in the current chunk has in [`Faulty`].
+    seen: BTreeMap<(u16, Entry), Option<u16>>,
+    /// The lost pages of each index that uses a damaged object.
+    damaged: BTreeMap<Location, Damage>,
     lost_indexes: BTreeSet<Location>,
     /// The backups that have one of those, so that it is unknown which packs they need.
     pub(crate) with_lost_index: Vec<BackupId>,
-    pub(crate) damaged_packs: BTreeSet<PackId>,
+    pub(crate) faults: BTreeSet<PackObject>,
     pub(crate) read_bytes: u64,
 }
 
@@ -63,7 +69,7 @@ impl<'a> Checker<'a> {
             damaged: BTreeMap::new(),
             lost_indexes: BTreeSet::new(),
             with_lost_index: Vec::new(),
-            damaged_packs: BTreeSet::new(),
+            faults: BTreeSet::new(),
             read_bytes: 0,
         }
     }
@@ -86,94 +92,122 @@ impl<'a> Checker<'a> {
 
     async fn check_window(&mut self, window: Window) -> Result<()> {
         self.meter.progress.begin(Step::Scan, window.len());
-        let mut indexes = window.scan(self.repository);
-        while let Some(Scanned { chunk, location, index, is_first }) = indexes.try_next().await? {
+        let mut indexes = window.scan(self.repository, Spares::Always);
+        while let Some(scanned) = indexes.try_next().await? {
+            let Scanned { chunk, location, index, faults, is_first } = scanned;
             if is_first {
                 self.seen.clear();
             }
-            let damaged = if let Some(index) = index {
-                self.check_index(chunk, index).await?
+            let (mut damage, mut faulty) = (Damage::default(), Faulty::new());
+            if let Some(index) = index {
+                faulty = self.check_index(chunk, index).await?;
+                faulty.iter().for_each(|(block, lost)| damage.add_pages(chunk, *block, *lost));
             } else {
-                self.damaged_packs.insert(location.pack);
                 self.lost_indexes.insert(location);
-                BlockSet::Full
-            };
-            if damaged != BlockSet::Empty {
-                self.damaged.insert(location, damaged);
+                damage.add(chunk_range(chunk));
             }
+            if !faulty.is_empty() || !faults.is_empty() {
+                self.damaged.insert(location, damage);
+            }
+            self.faults.extend(faults);
             self.meter.progress.advance(1);
         }
         Ok(())
     }
 
-    /// Returns the blocks that cannot be read.
-    async fn check_index(&mut self, chunk: u64, index: Index) -> Result<BlockSet> {
-        let (mut damaged, mut unread, packs, depth) =
-            (Vec::new(), Vec::new(), self.packs, self.depth);
-        let is_missing = |frame: &Location| match depth {
-            Depth::Indexes => !packs.has_sound(*frame),
-            Depth::Data(_) => packs.holding(*frame).is_none(),
-        };
-        let is_due = |Location { pack, .. }| {
-            packs.suspects.contains(&pack) || matches!(depth, Depth::Data(it) if it.contains(pack))
-        };
+    async fn check_index(&mut self, chunk: u64, index: Index) -> Result<Faulty> {
+        let (mut faulty, mut unread) = (Faulty::new(), Vec::new());
         for key in index.0 {
-            if let Some(is_intact) = self.seen.get(&key) {
-                damaged.extend((!is_intact).then_some(key.0));
+            if let Some(lost) = self.seen.get(&key) {
+                faulty.extend(lost.map(|lost| (key.0, lost)));
                 continue;
             }
-            let locations = || key.1.frames.iter().map(|frame| frame.location);
-            let missing: Vec<PackId> = locations().filter(is_missing).map(|it| it.pack).collect();
-            if !missing.is_empty() {
-                damaged.push(key.0);
-                self.damaged_packs.extend(missing);
-            } else if locations().any(is_due) {
+            for frame in &key.1.frames {
+                if let Some(lost) = self.check_listing(frame) {
+                    *faulty.entry(key.0).or_default() |= lost;
+                }
+            }
+            if key.1.frames.iter().any(|frame| self.is_due(frame.location)) {
                 unread.push(key);
             }
         }
-        let failed = self.read(chunk, &unread).await?;
-        for key in unread {
-            let is_intact = !failed.contains(&key.0);
-            self.seen.insert(key, is_intact);
+        for read in self.read(chunk, &unread).await? {
+            for (block, object) in read.faults {
+                faulty.entry(block).or_default();
+                self.faults.insert(object);
+            }
+            read.lost.iter().for_each(|it| *faulty.entry(it.block).or_default() |= it.pages);
         }
-        Ok(damaged.into_iter().chain(failed).collect())
+        for key in unread {
+            let lost = faulty.get(&key.0).copied();
+            self.seen.insert(key, lost);
+        }
+        Ok(faulty)
     }
 
-    async fn read(&mut self, chunk: u64, entries: &[(u16, Entry)]) -> Result<BTreeSet<u16>> {
+    /// The pages of `frame` that are lost, if the listing shows a fault.
+    fn check_listing(&mut self, &Frame { location: at, used, .. }: &Frame) -> Option<u16> {
+        let mut faults: Vec<PackObject> = self.packs.lacking(at).collect();
+        let is_distrusted = matches!(self.depth, Depth::Indexes)
+            && !at.has_spare
+            && self.packs.suspects.contains(&at.pack);
+        faults.extend(is_distrusted.then_some((at.pack, Instance::Original)));
+        let lost = if is_distrusted || self.packs.holding(at).is_none() { used } else { 0 };
+        self.faults.extend(&faults);
+        (!faults.is_empty()).then_some(lost)
+    }
+
+    /// Whether the check reads a frame.
+    fn is_due(&self, at: Location) -> bool {
+        let is_suspect = self.packs.suspects.contains(&at.pack);
+        let is_wanted = match self.depth {
+            Depth::Indexes => is_suspect && at.has_spare,
+            Depth::Data(share) => is_suspect || share.contains(at.pack),
+        };
+        is_wanted && self.packs.holding(at).is_some()
+    }
+
+    /// Returns the results without their bytes.
+    async fn read(&mut self, chunk: u64, entries: &[(u16, Entry)]) -> Result<Vec<Blocks>> {
         let mut batches = Vec::new();
         for batch in entries.chunks(BATCH_BLOCKS) {
             let frames = batch.iter().flat_map(|(_, entry)| &entry.frames);
-            let bytes: u64 = frames.map(|frame| u64::from(frame.location.length)).sum();
+            let size =
+                |at: Location| u64::from(at.length) * Instance::all(at.has_spare).len() as u64;
+            let bytes: u64 = frames.map(|frame| size(frame.location)).sum();
             self.read_bytes += bytes;
             let blocks: Vec<_> =
                 batch.iter().map(|(block, it)| (*block, Some(it.clone()))).collect();
             let (repository, meter) = (self.repository.clone(), self.meter.clone());
             batches.push(async move {
                 meter.throttle(&repository.world, bytes).await;
-                Ok(pack_reader::read_blocks(&repository, chunk, blocks).await?.damaged)
+                let Blocks { lost, faults, .. } =
+                    pack_reader::read_blocks(&repository, chunk, blocks, Spares::Always).await?;
+                Ok(Blocks { lost, faults, ..Blocks::default() })
             });
         }
         let world = self.repository.world.clone();
         let reads = stream::iter(batches).map(move |batch| task::spawn(&world, batch));
-        let failed = reads.buffer_unordered(MAX_CONCURRENT_BATCHES).boxed().try_concat().await?;
-        self.damaged_packs.extend(failed.iter().map(|(_, pack)| *pack));
-        Ok(failed.into_iter().map(|(block, _)| block).collect())
+        reads.buffer_unordered(MAX_CONCURRENT_BATCHES).boxed().try_collect().await
     }
 
     async fn result_of(&mut self, backup: Backup) -> Result<Checked> {
-        let mut damage = Damage::default();
-        if self.damaged.is_empty() {
-            return Ok(Checked { backup, damage });
+        let mut checked = Checked { backup, damage: Damage::default(), has_damaged_object: false };
+        if self.damaged.is_empty() && checked.backup.summary.unreadable_bytes == 0 {
+            return Ok(checked);
         }
-        let chunks = self.repository.load(backup.object).await?.table.chunks;
-        for chunk in &chunks {
-            if let Some(blocks) = chunk.index.and_then(|at| self.damaged.get(&at)) {
-                damage.add(chunk.number, blocks);
-            }
+        let table = self.repository.load(checked.backup.object).await?.table;
+        let indexes = || table.chunks.iter().filter_map(|chunk| chunk.index);
+        for damage in indexes().filter_map(|at| self.damaged.get(&at)) {
+            checked.has_damaged_object = true;
+            checked.damage.merge(&damage.ranges);
         }
-        if chunks.iter().filter_map(|chunk| chunk.index).any(|at| self.lost_indexes.contains(&at)) {
-            self.with_lost_index.push(backup.id);
+        checked.damage.merge(&table.unreadable.ranges);
+        checked.damage.ranges.truncate(MAX_RANGES);
+        checked.damage.ranges.shrink_to_fit();
+        if indexes().any(|at| self.lost_indexes.contains(&at)) {
+            self.with_lost_index.push(checked.backup.id);
         }
-        Ok(Checked { backup, damage })
+        Ok(checked)
     }
 }

@@ -21,22 +21,28 @@ pub(super) fn check(
     let Request { backup, volume, overwrite, is_named, .. } = *request;
     let (new, id) = (internal::ancestry(&backup.summary), backup.id);
     let refuse = |message: String| Err(Failure::new(Kind::Failed, message));
-    if let Some(held) = held
-        && !(new.descends_from(held.ancestry.point) || (is_named && overwrite))
-    {
-        let relation = match &held.ancestry {
-            held if held.descends_from(new.point) => "is older than",
-            held if held.is_related_to(&new) => "has diverged from",
-            _ => "is not known to be related to",
+    let replaced = held.filter(|held| !new.descends_from(held.ancestry.point));
+    let mut conflict = None;
+    if let Some(held) = replaced {
+        let is_older = held.ancestry.descends_from(new.point);
+        let relation = match held.ancestry.is_related_to(&new) {
+            _ if is_older => "is older than",
+            true => "has diverged from",
+            false => "is not known to be related to",
         };
-        return refuse(format!(
-            "backup {id} ({}) {relation} backup {} ({}), which volume {volume} holds: see `plumeria \
-             backup ls`. To restore it all the same, add --backup {id} --overwrite; a snapshot then \
-             keeps the present content",
+        let text = format!(
+            "backup {id} ({}) {relation} backup {} ({}), which volume {volume} holds",
             format_time(new.point.time),
             held.backup,
             format_time(held.ancestry.point.time),
-        ));
+        );
+        if !overwrite || (is_older && !is_named) {
+            return refuse(format!(
+                "{text}: see `plumeria backup ls`. To restore it all the same, add --backup {id} \
+                 --overwrite; a snapshot then keeps the present content"
+            ));
+        }
+        conflict = Some(text);
     }
     if is_named {
         return Ok(());
@@ -58,7 +64,12 @@ pub(super) fn check(
         followed.is_none_or(|point| internal::ancestry(&rival.summary).descends_from(point))
     };
     match rivals.into_iter().rfind(is_choice) {
-        None => Ok(()),
+        None => {
+            if let Some(text) = conflict {
+                tracing::warn!("{text}; a snapshot keeps the present content");
+            }
+            Ok(())
+        }
         Some(rival) => refuse(format!(
             "the backups {id} ({}) and {} ({}) are from two volumes named {name} that were in use at \
              the same time: see `plumeria backup ls`, and choose one with --backup",
@@ -67,6 +78,29 @@ pub(super) fn check(
             format_time(rival.summary.snapshot.created),
         )),
     }
+}
+
+/// Refuses an incomplete backup, unless the operator accepts losses.
+pub(super) fn require_complete(request: &Request<'_>, listing: &Listing) -> Outcome {
+    let Request { backup, accepts_loss, .. } = *request;
+    if accepts_loss || backup.summary.unreadable_bytes == 0 {
+        return Ok(());
+    }
+    let is_complete = |it: &&Backup| {
+        it.summary.volume == backup.summary.volume && it.summary.unreadable_bytes == 0
+    };
+    let complete =
+        listing.backups.iter().rfind(is_complete).map(|Backup { id, summary, .. }| {
+            let time = format_time(summary.snapshot.created);
+            format!(", and --backup {id} the last complete one, of {time}")
+        });
+    let message = format!(
+        "backup {} lacks data that its volume could not read, so nothing was restored: see `plumeria \
+         backup verify`. --accept-data-loss restores the rest of it{}",
+        backup.id,
+        complete.unwrap_or_default()
+    );
+    Err(Failure::new(Kind::Damage, message))
 }
 
 /// Whether the repository has newer data of the backup's volume.

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use backup::{Error, Listing, Meter, Repository, Target};
-use blockstore::{Offset, PAGE};
+use backup::{Backup, Damage, Error, Listing, Meter, Repository, Target, internal::Losses};
+use blockstore::{BLOCK, Offset, PAGE};
 use bytes::Bytes;
 use client::{
     Connector, VolumeRef,
     failure::{Failure, Kind, Outcome},
     restore::{
         Restore, RestoreRequest, RestoreStart,
-        internal::{self, Earlier},
+        internal::{self, Earlier, MAX_REPORT_BYTES},
     },
 };
 use futures_util::future::BoxFuture;
@@ -25,7 +25,7 @@ use super::{
 use crate::{
     failure,
     held::{self, PARTIAL, note_for, note_of},
-    until, volume_error,
+    losses, until, volume_error,
 };
 
 /// A restore that tasks share. Taking it back waits for those that are being cancelled.
@@ -33,6 +33,20 @@ struct Shared(RwLock<Option<Box<Restore>>>);
 
 fn ended() -> Error {
     Error::Volume("the restore has ended".into())
+}
+
+impl Shared {
+    /// Names what the restored volume lacks, and leaves that list in it.
+    async fn report(&self, backup: &Backup, lost: &Damage) -> Outcome<Losses> {
+        if lost.bytes == 0 {
+            return Ok(Losses::default());
+        }
+        let restore = self.0.read().await;
+        let restore = restore.as_ref().ok_or_else(|| failure(ended()))?;
+        let losses = losses::trace(&internal::disk(restore), backup, lost).await?;
+        internal::write_report(restore, &losses.clone().encode(MAX_REPORT_BYTES)).await?;
+        Ok(losses)
+    }
 }
 
 #[async_trait]
@@ -90,6 +104,7 @@ pub async fn run(
                 is_incremental: true,
                 is_repeated,
                 written,
+                losses: Losses::default(),
             });
         }
     };
@@ -106,17 +121,16 @@ pub async fn run(
         let has_base = state.base.is_some();
         let written =
             repository.restore(backup, state, shared.clone(), meter).await.map_err(failure)?;
-        Ok((
-            has_base && (is_repeated || written.written_bytes < backup.summary.size_bytes),
-            written,
-        ))
+        let is_partial = is_repeated || written.written_bytes < backup.summary.size_bytes;
+        let losses = shared.report(backup, &written.lost).await?;
+        Ok((has_base && is_partial, written, losses))
     };
     let written = until(stop, write).await;
 
     let taken = shared.0.write().await.take();
     let mut restore = taken.ok_or_else(|| failure(ended()))?;
     let finish = async {
-        let (is_incremental, written) = written?;
+        let (is_incremental, written, losses) = written?;
         note.is_whole = written.lost.bytes == 0;
         if !note.is_whole {
             internal::relabel(&mut restore, format!("{}{PARTIAL}", backup.id), note.encode());
@@ -130,7 +144,7 @@ pub async fn run(
         let is_previous = |id| previous.is_some_and(|it| it.snapshot.id == id);
         let saved = saved.or(kept.into_iter().find(|it| is_previous(it.id)).map(|it| it.name));
         let snapshot = restore.finish().await?.name;
-        Ok(Restored { snapshot, saved, is_incremental, is_repeated, written })
+        Ok(Restored { snapshot, saved, is_incremental, is_repeated, written, losses })
     };
     let result: Outcome<Restored> = finish.await;
     restore.close().await;
@@ -145,6 +159,7 @@ async fn prepare(
     meter: &Meter,
 ) -> Outcome<(Earlier, Option<Base>)> {
     let (repository, listing) = source;
+    consent::require_complete(request, listing)?;
     // A damaged manifest must not leave the volume half restored.
     repository.open_disk(request.backup).await.map_err(failure)?;
     let Ok(volume) = VolumeRef::find(&*connector.catalog().await?, request.volume) else {
@@ -174,7 +189,9 @@ async fn require_superblock(repository: &Repository, request: &Request<'_>) -> O
         return Ok(());
     }
     let disk = repository.open_disk(backup).await.map_err(failure)?;
-    let Err(blockstore::Error::Damaged { .. }) = disk.read(Offset(0), PAGE).await else {
+    // The copy stands in for the first block, but not for the index of its chunk.
+    let start = Offset(if has_copy { BLOCK } else { 0 });
+    let Err(blockstore::Error::Damaged { .. }) = disk.read(start, PAGE).await else {
         return Ok(());
     };
     let remedy = match has_copy {

@@ -7,7 +7,7 @@ use std::{
 };
 
 use blockstore::{CHUNK, Offset, PAGE, VirtualDisk};
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{StreamExt, TryStreamExt, future::try_join_all, stream};
 
 use super::journals::describe_damage;
 use crate::{
@@ -18,9 +18,12 @@ use crate::{
         tolerant_disk::TolerantDisk,
     },
     layout::{
-        geometry::{ALLOCATION_MAP_BYTES, EXTENTS_PER_INODE, INODE_BYTES, InodeNo, extent_start},
+        geometry::{
+            ALLOCATION_MAP_BYTES, EXTENTS_PER_INODE, INODE_BYTES, InodeNo, SUPERBLOCK, extent_start,
+        },
         hash::HashKey,
         inode::{FileType, InodeBlock},
+        superblock::Superblock,
     },
     mkfs::superblock,
 };
@@ -61,11 +64,9 @@ pub(super) async fn label_paths<L>(
     let key = superblock(disk).await?.hash_key;
     let label = &label;
     let mut labelled = BTreeMap::new();
-    // A damaged tree may have cycles.
-    let mut listed = BTreeSet::new();
-    let mut level = vec![("/".to_owned(), InodeNo::ROOT)];
-    while !level.is_empty() {
-        let mut visits = stream::iter(std::mem::take(&mut level))
+    let mut levels = Levels::new(vec![("/".to_owned(), InodeNo::ROOT)]);
+    while let Some(level) = levels.take() {
+        let mut visits = stream::iter(level)
             .map(|(path, ino)| async move {
                 let visit = visit(disk, key, ino).await?;
                 let label = label(ino, &visit).await?;
@@ -73,15 +74,58 @@ pub(super) async fn label_paths<L>(
             })
             .buffered(MAX_CONCURRENT_INODES);
         while let Some((path, ino, entries, label)) = visits.try_next().await? {
-            if !entries.is_empty() && listed.insert(ino) {
-                let parent = path.trim_end_matches('/');
-                let child = |entry: FoundEntry| (format!("{parent}/{}", entry.name), entry.ino);
-                level.extend(entries.into_iter().map(child));
-            }
+            levels.add(&path, ino, entries);
             labelled.extend(label.map(|label| (path, label)));
         }
     }
     Ok(labelled)
+}
+
+/// Passes the `tops` and all below them to `see`. Each has the path with which it begins.
+pub(super) async fn see_trees(
+    disk: &Arc<dyn VirtualDisk>,
+    tops: Vec<(String, InodeNo)>,
+    mut see: impl FnMut(&str, InodeNo, &Visit),
+) -> Result<(), Error> {
+    // The volume may be half restored, which `superblock` refuses.
+    let found = Superblock::decode(&disk.read(SUPERBLOCK, PAGE).await?)?;
+    let key = found.ok_or_else(|| Error::Damaged("a volume without a superblock".into()))?.hash_key;
+    let mut levels = Levels::new(tops);
+    while let Some(level) = levels.take() {
+        for some in level.chunks(MAX_CONCURRENT_INODES) {
+            let visits: Vec<_> = some.iter().map(|(_, ino)| visit(disk, key, *ino)).collect();
+            for ((path, ino), visit) in some.iter().zip(try_join_all(visits).await?) {
+                see(path, *ino, &visit);
+                levels.add(path, *ino, visit.entries);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The paths that a walk visits next.
+struct Levels {
+    next: Vec<(String, InodeNo)>,
+    /// A damaged tree may have cycles.
+    listed: BTreeSet<InodeNo>,
+}
+
+impl Levels {
+    const fn new(tops: Vec<(String, InodeNo)>) -> Self {
+        Self { next: tops, listed: BTreeSet::new() }
+    }
+
+    fn take(&mut self) -> Option<Vec<(String, InodeNo)>> {
+        Some(std::mem::take(&mut self.next)).filter(|level| !level.is_empty())
+    }
+
+    fn add(&mut self, path: &str, ino: InodeNo, entries: Vec<FoundEntry>) {
+        if !entries.is_empty() && self.listed.insert(ino) {
+            let parent = path.trim_end_matches('/');
+            let child = |entry: FoundEntry| (format!("{parent}/{}", entry.name), entry.ino);
+            self.next.extend(entries.into_iter().map(child));
+        }
+    }
 }
 
 async fn visit(disk: &Arc<dyn VirtualDisk>, key: HashKey, ino: InodeNo) -> Result<Visit, Error> {

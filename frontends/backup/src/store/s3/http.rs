@@ -164,7 +164,9 @@ fn interpret(
     let (mut status, text) = (response.status(), || String::from_utf8_lossy(&body));
     let is_transient = match status {
         StatusCode::BAD_REQUEST => element(&text(), "Code") == Some("RequestTimeout"),
-        StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS => true,
+        // A page that is no error of S3 comes from a proxy, and says nothing about the object.
+        StatusCode::NOT_FOUND => !body.is_empty() && element(&text(), "Code").is_none(),
+        StatusCode::REQUEST_TIMEOUT | StatusCode::CONFLICT | StatusCode::TOO_MANY_REQUESTS => true,
         _ => status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED,
     };
     if is_transient {

@@ -92,3 +92,24 @@ async fn listing_is_whole_or_fails() {
         assert!(error.contains("must support ListObjectsV2"), "{error}");
     }
 }
+
+#[tokio::test]
+async fn only_the_server_can_say_that_an_object_is_missing() {
+    let acts = vec![Act::answer(404, "<html>Not found</html>"), Act::answer(200, "abc")];
+    let (_server, store) = serve(acts, DEADLINE, &[]).await;
+    assert_eq!(store.get("packs/a", 3).await.unwrap().unwrap(), "abc");
+    for answer in [failure(404, "NoSuchKey"), Act::answer(404, "")] {
+        let (_server, store) = serve(vec![answer], DEADLINE, &[]).await;
+        assert_eq!(store.get("packs/a", 3).await.unwrap(), None);
+    }
+}
+
+#[tokio::test]
+async fn conflict_is_retried_and_an_archived_object_is_named() {
+    let acts = vec![failure(409, "OperationAborted"), Act::answer(200, "")];
+    let (_server, store) = serve(acts, DEADLINE, &[]).await;
+    store.put("packs/a", "abc".into()).await.unwrap();
+    let (_server, store) = serve(vec![failure(403, "InvalidObjectState")], DEADLINE, &[]).await;
+    let error = store.get("packs/a", 3).await.unwrap_err().to_string();
+    assert!(error.contains("archive") && !error.contains("credentials"), "{error}");
+}

@@ -21,8 +21,8 @@ const MAX_LATENCY_MILLIS: u64 = 1000;
 const FAULT_RATE: u64 = 8;
 /// The same for the requests that change which manifests count.
 const MANIFEST_FAULT_RATE: u64 = 50;
-/// The same for writing the manifest of a backup.
-const BACKUP_FAULT_RATE: u64 = 350;
+/// The same for writing each of the two objects of a backup's manifest.
+const BACKUP_FAULT_RATE: u64 = 200;
 const FAILED: &str = "the storage does not answer";
 
 #[derive(Clone)]
@@ -89,7 +89,7 @@ impl FaultyStorage {
 
     /// Writes an object, or without `bytes` deletes it.
     async fn change(&self, name: &str, bytes: Option<Bytes>) -> Result<(), String> {
-        let delivery = self.plan(match name.split('/').next() {
+        let delivery = self.plan(match name.trim_start_matches("spares/").split('/').next() {
             Some("packs" | "locks") => FAULT_RATE,
             Some("backups") if bytes.is_some() => BACKUP_FAULT_RATE,
             _ => MANIFEST_FAULT_RATE,

@@ -103,6 +103,10 @@ impl Source for Volume {
         position(snapshot) % 4 != 3
     }
 
+    fn is_metadata(&self, chunk: u64) -> bool {
+        chunk == 0
+    }
+
     async fn changes(
         &self,
         from: Option<&SnapshotInfo>,
