@@ -15,6 +15,7 @@ mod dev_cluster;
 mod fail_stop;
 mod file_json;
 mod job_main;
+mod local_time;
 mod mount_helper;
 mod unreachable;
 
@@ -187,7 +188,7 @@ async fn dispatch(world: World, arguments: Arguments, output: Output) -> Outcome
         Command::Volume(volume) => command::volume::run(&world, &volume, timeout, output).await,
         Command::Snapshot(it) => command::snapshot::run(&world, &it, timeout, output).await,
         Command::Versions(request) => command::versions::run(&request, timeout, output),
-        Command::Undelete(request) => command::undelete::run(&request, timeout, output),
+        Command::Undelete(request) => command::undelete::run(&world, &request, timeout, output),
         Command::Usage(request) => command::usage::run(&world, &request, timeout, output).await,
         Command::Backup(it) => command::backup::run(&world, &it, timeout, output).await,
         Command::S3(it) => command::s3::run(&world, &it, exposed, timeout, output).await,

@@ -10,20 +10,32 @@ use super::volume::parse_snapshot_name;
 pub(crate) struct Versions {
     /// A file or directory inside a mount. It need not exist any more.
     pub(crate) path: PathBuf,
+    /// List all that was deleted below the directory, at any depth, the latest first.
+    #[arg(long)]
+    pub(crate) deleted: bool,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Undelete {
     /// The path that the file or directory had, inside a mount.
-    pub(crate) path: PathBuf,
+    #[arg(value_name = "PATH", required = true)]
+    pub(crate) paths: Vec<PathBuf>,
     /// Take it from this snapshot [default: the newest that has it; for an existing file, the newest in
     /// which it differs].
     #[arg(long, value_name = "NAME", value_parser = parse_snapshot_name)]
     pub(crate) snapshot: Option<String>,
+    /// Use only the snapshots from before this time, such as "yesterday 17:00", "2 hours ago" or
+    /// "2030-01-31 09:30". Without an offset, it is in your time zone.
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, conflicts_with = "snapshot")]
+    pub(crate) before: Option<String>,
+    /// Show what would be restored, and change nothing.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
     /// Give the copy this path instead.
     #[arg(long, value_name = "NEW_PATH")]
     pub(crate) to: Option<PathBuf>,
-    /// Replace existing files that differ. Their current content is lost, unless a snapshot has it.
+    /// Replace existing files that differ, and give directories their old owners, modes and ACLs. The
+    /// current content is lost, unless a snapshot has it.
     #[arg(long)]
     pub(crate) replace: bool,
 }

@@ -1,5 +1,8 @@
 //! `plumeria undelete`: brings a file or a tree back from a snapshot.
 
+mod choice;
+mod elsewhere;
+
 use std::{
     io::ErrorKind,
     path::{Path, PathBuf},
@@ -11,30 +14,67 @@ use client::{
     failure::{Failure, Kind, Outcome},
     format_time,
 };
-use history::{History, ListedSnapshot, Restore, Restored, Subject, Version};
+use history::{ListedSnapshot, Restore, Restored, Subject};
 use indicatif::ProgressBar;
-use serde_json::json;
-use server::shell::quoted;
+use serde_json::{Value, json};
+use world::World;
 
-use super::versions::{not_found, report_denied, suggest_schedule};
+use super::versions::suggest_schedule;
 use crate::{
     args::files::Undelete,
+    local_time,
     output::{self, Output},
 };
 
 /// The most failed paths that are named.
 const MAX_LISTED_ERRORS: usize = 20;
-/// The most earlier snapshots that are suggested.
-const MAX_LISTED_SNAPSHOTS: usize = 8;
 
-pub(crate) fn run(request: &Undelete, timeout: Duration, output: Output) -> Outcome {
-    let subject = Subject::locate(&request.path, timeout)?;
-    suggest_schedule(&subject);
-    let (snapshot, size) = choose(&subject, request)?;
+pub(crate) fn run(world: &World, request: &Undelete, timeout: Duration, output: Output) -> Outcome {
+    let parse = |text| local_time::parse_past(text, world.clock.wall().seconds);
+    let before = request.before.as_deref().map(parse).transpose();
+    let before = before.map_err(|problem| Failure::usage(format!("--before: {problem}")))?;
+    let restore = |path| restore(path, (request, before), timeout, output);
     // A deep tree needs descriptors for each level.
     world::raise_descriptor_limit();
+    if let [path] = &request.paths[..] {
+        return restore(path).map(|json| output.json(&json));
+    }
+    if request.to.is_some() {
+        return Err(Failure::usage("--to names the copy of one path: pass only one"));
+    }
+    let (mut results, mut failed) = (Vec::new(), 0);
+    for path in &request.paths {
+        match restore(path) {
+            Ok(json) => results.push(json),
+            Err(failure) if failure.kind == Kind::Unreachable => return Err(failure),
+            Err(failure) => {
+                output::notice(&format!("error: {failure:#}"));
+                failed += 1;
+            }
+        }
+    }
+    if failed > 0 {
+        let all = output::count(request.paths.len() as u64, "path");
+        return Err(Failure::new(Kind::Failed, format!("failed at {failed} of {all}")));
+    }
+    output.json(&json!({ "paths": results }));
+    Ok(())
+}
+
+/// Restores one path, prints the result as text, and returns it as JSON.
+fn restore(
+    path: &Path,
+    (request, before): (&Undelete, Option<i64>),
+    timeout: Duration,
+    output: Output,
+) -> Outcome<Value> {
+    let subject = Subject::locate(path, timeout)?;
+    if request.paths.first().is_some_and(|first| first == path) {
+        suggest_schedule(&subject);
+    }
+    let (snapshot, size) = choice::choose(&subject, path, request, before)?;
     let bar = match size {
-        _ if output.json => ProgressBar::hidden(),
+        _ if output.json || request.dry_run => ProgressBar::hidden(),
         Some(size) => output::bytes_bar(size, true),
         None => output::progress_bar(
             0,
@@ -46,81 +86,48 @@ pub(crate) fn run(request: &Undelete, timeout: Duration, output: Output) -> Outc
         bar.inc(bytes);
         bar.set_message((entries.fetch_add(new, Ordering::Relaxed) + new).to_string());
     };
-    let restore =
-        Restore { to: request.to.as_deref(), replaces: request.replace, progress: &progress };
-    let restored = restore.run(&subject, snapshot);
-    drop(bar);
-    let cannot = format!("cannot restore {}", request.path.display());
-    report(
-        &subject,
-        &restored.map_err(|failure| failure.context(cannot))?,
-        request,
-        snapshot,
-        output,
-    )
-}
-
-/// The snapshot to restore from. Also returns the size, if the path is known to be a file there.
-fn choose<'a>(
-    subject: &'a Subject,
-    request: &Undelete,
-) -> Outcome<(&'a ListedSnapshot, Option<u64>)> {
-    let (path, shown) = (&request.path, quoted(&request.path));
-    if let Some(name) = &request.snapshot {
-        let unknown = || {
-            Failure::new(
-                Kind::Failed,
-                format!("there is no snapshot {name}: see `plumeria versions {shown}`"),
-            )
-        };
-        return Ok((
-            subject.snapshots.iter().find(|it| it.name == *name).ok_or_else(unknown)?,
-            None,
-        ));
-    }
-    // The version of a directory says nothing of the files below it.
-    let is_wanted = |it: &Version<'_>| !it.is_current || it.metadata.is_dir();
-    let history = History::read(subject, |versions| versions.last().is_some_and(is_wanted));
-    let history =
-        history.map_err(|failure| failure.context(format!("cannot restore {}", path.display())))?;
-    if history.versions.is_empty() {
-        return Err(not_found(path, subject, &history));
-    }
-    report_denied(&history);
-    let unchanged = || {
-        Failure::new(Kind::Failed, format!("no snapshot has another version of {}", path.display()))
+    let (to, mut planned) = (request.to.as_deref(), Vec::new());
+    let restore = Restore { to, replaces: request.replace, progress: &progress };
+    let target = to.unwrap_or(path);
+    let restored = match request.dry_run {
+        true => restore.plan(&subject, snapshot, &mut |entry| {
+            planned.push(below(target, entry).to_string_lossy().into_owned());
+        }),
+        false => restore.run(&subject, snapshot),
     };
-    let version = history.versions.last().filter(|it| is_wanted(it)).ok_or_else(unchanged)?;
-    Ok((version.newest(), version.metadata.is_file().then_some(version.metadata.len())))
+    bar.finish_and_clear();
+    let restored =
+        restored.map_err(|it| it.context(format!("cannot restore {}", path.display())))?;
+    planned.iter().for_each(|path| output.line(&output::printable(path)));
+    let result = report(&restored, (target, request.dry_run), snapshot, output);
+
+    let now = restore.target(&subject).ok().flatten();
+    let elsewhere = elsewhere::find(&subject, (path, to), (now, snapshot), output);
+    elsewhere::suggest(elsewhere.as_deref().unwrap_or_default(), path);
+    let mut json = result?;
+    let step = "the restore is finished, but other snapshots may have more";
+    json["other_snapshots"] = elsewhere::to_json(&elsewhere.map_err(|it| it.context(step))?);
+    if request.dry_run {
+        json["planned"] = planned.into();
+    }
+    Ok(json)
 }
 
-/// Advice that names the snapshots before `snapshot`. `versions` of a directory would not show those
-/// that differ only further down.
-fn earlier(subject: &Subject, snapshot: &ListedSnapshot) -> String {
-    let all = subject.snapshots.iter().rev().skip_while(|it| it.id != snapshot.id).skip(1);
-    let names: Vec<&str> = all.take(MAX_LISTED_SNAPSHOTS).map(|it| it.name.as_str()).collect();
-    if names.is_empty() {
-        return String::new();
-    }
-    format!(
-        ". For what was deleted before, pass an earlier one to --snapshot: {}",
-        names.join(", ")
-    )
+/// Unlike `join`, adds no slash for an empty `path`.
+fn below(top: &Path, path: &Path) -> PathBuf {
+    top.iter().chain(path).collect()
 }
 
 fn report(
-    subject: &Subject,
     restored: &Restored,
-    request: &Undelete,
+    (target, is_dry_run): (&Path, bool),
     snapshot: &ListedSnapshot,
     output: Output,
-) -> Outcome {
+) -> Outcome<Value> {
     let Restored { entries, bytes, kept, partial, errors } = restored;
-    let target = request.to.as_ref().unwrap_or(&request.path);
     let (shown, name) = (target.display(), &snapshot.name);
-    let full = |path: &Path| {
-        output::printable(&target.iter().chain(path).collect::<PathBuf>().to_string_lossy())
-    };
+    let full = |path: &Path| output::printable(&below(target, path).to_string_lossy());
+    let verb = if is_dry_run { "would restore" } else { "restored" };
     let done = format!("{} ({})", output::count(*entries, "entry"), output::bytes(*bytes));
     if *partial > 0 {
         let count = output::count(*partial, "entry");
@@ -140,7 +147,7 @@ fn report(
         };
         let path = full(path);
         let message = format!(
-            "cannot restore {path}: {error}; restored {done}, and failed at {failed}. {remedy}"
+            "cannot restore {path}: {error}; {verb} {done}, and failed at {failed}. {remedy}"
         );
         return Err(Failure::new(Kind::Failed, message));
     }
@@ -151,12 +158,14 @@ fn report(
                 "{shown} exists, and differs from snapshot {name}; make a copy with --to and a new path, or add --replace"
             ),
         };
-        return Err(Failure::new(
-            Kind::Failed,
-            format!("nothing was restored: {problem}{}", earlier(subject, snapshot)),
-        ));
+        return Err(Failure::new(Kind::Failed, format!("nothing was restored: {problem}")));
     }
-    output.json(&json!({
+    let taken = local_time::format(snapshot.created);
+    output.line(&format!("{verb} {shown} from snapshot {name} of {taken}: {done}"));
+    if *kept > 0 {
+        output.line(&format!("kept {}", output::count(*kept, "existing entry")));
+    }
+    Ok(json!({
         "path": target.to_string_lossy(),
         "snapshot": name,
         "taken": format_time(snapshot.created),
@@ -164,13 +173,6 @@ fn report(
         "bytes": bytes,
         "kept": kept,
         "without_attributes": partial,
-    }));
-    output.line(&format!(
-        "restored {shown} from snapshot {name} of {}: {done}",
-        format_time(snapshot.created)
-    ));
-    if *kept > 0 {
-        output.line(&format!("kept {}", output::count(*kept, "existing entry")));
-    }
-    Ok(())
+        "dry_run": is_dry_run,
+    }))
 }

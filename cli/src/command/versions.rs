@@ -3,7 +3,7 @@
 use std::{
     fs::Metadata,
     os::unix::{ffi::OsStrExt as _, fs::MetadataExt as _},
-    path::Path,
+    path::{Path, PathBuf},
     time::Duration,
 };
 
@@ -12,7 +12,8 @@ use client::{
     format_time,
 };
 use fs::layout::inode::FileType;
-use history::{Deleted, History, ListedSnapshot, Subject, Version};
+use history::{Deleted, History, ListedSnapshot, Missing, MissingTree, Node, Subject, Version};
+use indicatif::ProgressBar;
 use serde_json::{Value, json};
 use server::shell::quoted;
 
@@ -20,15 +21,20 @@ use super::snapshot::suggested_schedule;
 use crate::{
     args::files::Versions,
     file_json::{set_path, type_name},
+    local_time,
     output::{self, Output},
 };
 
-pub(crate) fn run(Versions { path }: &Versions, timeout: Duration, output: Output) -> Outcome {
+pub(crate) fn run(request: &Versions, timeout: Duration, output: Output) -> Outcome {
+    let path = &request.path;
     let subject = Subject::locate(path, timeout)?;
     suggest_schedule(&subject);
     let in_context = |failure: Failure| {
         failure.context(format!("cannot list the versions of {}", path.display()))
     };
+    if request.deleted {
+        return list_deleted(&subject, path, output).map_err(in_context);
+    }
     let mut history = History::read(&subject, |_| false).map_err(in_context)?;
     let deleted = history.deleted().map_err(in_context)?;
     if history.versions.is_empty() && history.current.is_none() {
@@ -61,7 +67,85 @@ pub(crate) fn run(Versions { path }: &Versions, timeout: Duration, output: Outpu
         }
         _ => format!("get a copy: plumeria undelete {shown} --snapshot NAME --to NEW_PATH"),
     });
+    if history.versions.iter().any(|it| it.metadata.is_dir()) {
+        output.line(&format!(
+            "list what was deleted at any depth: plumeria versions {shown} --deleted"
+        ));
+    }
     Ok(())
+}
+
+fn list_deleted(subject: &Subject, path: &Path, output: Output) -> Outcome {
+    let history = History::read(subject, |all| all.iter().any(|it| it.metadata.is_dir()))?;
+    if history.versions.is_empty() && history.current.is_none() {
+        return Err(not_found(path, subject, &history));
+    }
+    let mut all = history
+        .versions
+        .iter()
+        .map(|it| &it.metadata)
+        .chain(history.current.iter().map(|it| &it.metadata));
+    if !all.any(Metadata::is_dir) {
+        return Err(Failure::usage("--deleted needs a directory"));
+    }
+    world::raise_descriptor_limit();
+    let found = find_missing(subject, history.current.as_slice(), output)?;
+    let mut entries: Vec<_> = found.entries.iter().collect();
+    entries.sort_by_key(|(_, it)| std::cmp::Reverse(it.snapshot.id));
+    let gone_by = |it: &Missing<'_>| {
+        subject.snapshots.iter().find(|next| next.id > it.snapshot.id).map(|next| next.created)
+    };
+    let to_json = |(name, it): &(&PathBuf, &Missing<'_>)| {
+        let mut value = describe(&it.metadata, it.snapshot);
+        set_path(&mut value, "name", name.as_os_str().as_bytes());
+        value["gone_by"] = gone_by(it).map(format_time).into();
+        value
+    };
+    output.json(&json!({
+        "exists": history.current.is_some(),
+        "scheduled": subject.is_scheduled,
+        "deleted": entries.iter().map(to_json).collect::<Value>(),
+        "partial": found.is_partial,
+    }));
+    let Some((first, _)) = entries.first() else {
+        output.line(&format!(
+            "no snapshot has anything below {} that is missing now",
+            path.display()
+        ));
+        return Ok(());
+    };
+    let row = |(name, it): &(&PathBuf, &Missing<'_>)| {
+        let gone = gone_by(it).map_or_else(|| "now".to_owned(), local_time::format);
+        [vec![name.to_string_lossy().into_owned()], cells(&it.metadata, it.snapshot), vec![gone]]
+            .concat()
+    };
+    output.table(
+        &["name", "modified", "size", "last snapshot", "taken", "gone by"],
+        entries.iter().map(row).collect(),
+    );
+    output.line(&format!("get an entry back: plumeria undelete {}", quoted(&path.join(first))));
+    Ok(())
+}
+
+/// Searches all snapshots, with progress, and warns of what the caller may not read.
+pub(super) fn find_missing<'a>(
+    subject: &'a Subject,
+    present: &[Node],
+    output: Output,
+) -> Outcome<MissingTree<'a>> {
+    let bar = match output.json {
+        true => ProgressBar::hidden(),
+        false => output::progress_bar(
+            subject.snapshots.len() as u64,
+            "{wide_bar} {pos}/{len} snapshots, {eta} left",
+        ),
+    };
+    let found = MissingTree::find(subject, present, &|| bar.inc(1))?;
+    drop(bar);
+    if found.is_partial {
+        output::notice("warning: permission denied in a directory, so snapshots may have more");
+    }
+    Ok(found)
 }
 
 /// Says how to get a schedule, if the volume has none.
@@ -90,7 +174,7 @@ pub(super) fn not_found(path: &Path, subject: &Subject, history: &History<'_>) -
             format!(
                 "no snapshot has {}; the newest was taken at {}",
                 subject.path().display(),
-                format_time(newest.created)
+                local_time::format(newest.created)
             )
         }
         (_, denied) => {
@@ -137,7 +221,8 @@ fn deleted_json(entry: &Deleted<'_>) -> Value {
 fn cells(metadata: &Metadata, snapshot: &ListedSnapshot) -> Vec<String> {
     let size =
         if metadata.is_file() { output::bytes(metadata.len()) } else { kind(metadata).to_owned() };
-    vec![format_time(metadata.mtime()), size, snapshot.name.clone(), format_time(snapshot.created)]
+    let [modified, taken] = [metadata.mtime(), snapshot.created].map(local_time::format);
+    vec![modified, size, snapshot.name.clone(), taken]
 }
 
 fn version_cells(version: &Version<'_>) -> Vec<String> {

@@ -131,6 +131,61 @@ fn namespace_another_group_gains_no_access() {
         as 1001 undelete mnt/home/dir
         [ "$(stat -c %g:%a mnt2/home/dir{,/file} | xargs)" = '1001:700 1001:644' ]
         rm mnt/home/dir/file; snapshot two
-        refused 'to --snapshot: one' $P undelete mnt/home
+        refused 'undelete mnt/home --snapshot one' $P undelete mnt/home
         refused 'names a directory' $P undelete mnt/home/dir/file --to mnt/new/"#);
+}
+
+#[test]
+fn namespace_earlier_snapshots_are_searched() {
+    run(r#"
+        mkdir -p mnt/book/{chapter,notes}; echo 1 | tee mnt/book/chapter/{a,b} mnt/book/notes/{c,d} >/dev/null
+        snapshot whole; taken=$(date +%s); rm mnt/book/chapter/*; after() { [ $(date +%s) -gt $taken ]; }; await after
+        time=$(TZ=EAT-3 date '+%F %T'); for number in $(seq 10); do snapshot later-$number; done
+        refused 'such as chapter/a: plumeria undelete mnt/book --snapshot whole' $P undelete mnt/book
+        rm mnt/book/notes/c; snapshot half; rm -r mnt/book
+        [ "$($P versions mnt/book --deleted | grep -o '^ *[a-z]*/[a-d] ' | xargs)" = 'notes/d notes/c chapter/a chapter/b' ]
+
+        TZ=EAT-3 $P undelete mnt/book --before "$time" --dry-run >planned; [ ! -e mnt/book ]
+        grep -x mnt/book/chapter/a planned; grep 'from snapshot whole .*7 entries' planned
+        $P undelete mnt/book 2>said; grep -- '--snapshot later-10' said; grep -- '--snapshot whole' said
+        refused 'failed at 1 of 3' $P undelete mnt/book/chapter/a mnt/never mnt/book/notes/c
+        [ "$(cd mnt2/book; find . -type f | sort | xargs)" = './chapter/a ./notes/c ./notes/d' ]"#);
+}
+
+#[test]
+fn namespace_interrupted_restore_is_finished_by_its_repetition() {
+    run(r#"
+        mkdir -p mnt/q/{kept,tree/{a/b,c}}; cd mnt/q; echo x | tee tree/{a/b,c}/file kept/file >/dev/null
+        ln -s target tree/a/link; mkfifo tree/c/pipe; chown -hR 7:8 tree; setfacl -m u:9:rx -dm u:9:r tree/a
+        chmod 500 tree/a/b; chmod 2750 tree/c; touch -d 2001-02-03 tree tree/*; cd $top
+        snapshot one; describe mnt/q/tree >before
+        # Each change is one of these calls, and the restore is killed as it makes the nth of a kind.
+        for call in symlinkat mkdirat chown setxattr chmod linkat renameat2 utimensat unlinkat; do
+            for nth in 1 2 3; do
+                rm -r mnt/q/tree mnt/q/kept/file; snapshot gone-$call-$nth
+                strace -fqqo /dev/null -e inject=$call:signal=KILL:when=$nth $P undelete mnt/q --snapshot one >/dev/null 2>&1 || true
+                snapshot half-$call-$nth
+                if [ -n "$(find mnt/q -name '.plumeria-*')" ]; then $P undelete mnt/q >/dev/null 2>&1 || true
+                else $P undelete mnt/q --snapshot one >/dev/null 2>&1 || true; fi
+                describe mnt2/q/tree | diff before -; [ "$(ls -A mnt2/q | xargs)" = 'kept tree' ]
+            done
+        done"#);
+}
+
+#[test]
+fn namespace_replacing_restores_directories_and_can_be_repeated() {
+    run(r#"
+        mkdir -p mnt/tree/private; echo one >mnt/tree/private/file; head -c 17M /dev/urandom >mnt/tree/large
+        chmod 700 mnt/tree/private; setfacl -dm u:9:r mnt/tree/private; snapshot one
+        access() { getfacl -R --absolute-names mnt2/tree | sort; }; access >before
+        chmod -R 777 mnt/tree; chown -R 7 mnt/tree; setfacl -Rm u:10:rwx mnt/tree
+        $P undelete mnt/tree --replace; access | diff before -
+        changes() { find mnt2/tree -printf '%p %i %C@\n' | sort; }; changes >restored
+        refused 'has everything' $P undelete mnt/tree --replace; changes | diff restored -
+
+        echo two >mnt/tree/private/file; snapshot two; $P undelete mnt/tree/private/file --replace
+        for later in three four; do
+            refused 'a copy of its version' $P undelete mnt/tree/private/file --replace; snapshot $later
+        done
+        [ $(<mnt2/tree/private/file) = one ]"#);
 }

@@ -9,8 +9,8 @@ use std::{
 
 use rustix::{
     fs::{
-        AtFlags, CWD, Timespec, Timestamps, XattrFlags, getxattr, ioctl_getflags, ioctl_setflags,
-        listxattr, removexattr, setxattr, utimensat,
+        AtFlags, CWD, IFlags, Timespec, Timestamps, XattrFlags, getxattr, ioctl_getflags,
+        ioctl_setflags, listxattr, removexattr, setxattr, utimensat,
     },
     io::Errno,
 };
@@ -28,6 +28,19 @@ const OWNER_BITS: u32 = 0o700;
 /// The attributes that `stat` shows and a restore keeps.
 pub(crate) fn summary(it: &Metadata) -> impl PartialEq + use<> {
     (it.mode(), it.uid(), it.gid(), it.rdev(), it.len(), it.mtime(), it.mtime_nsec())
+}
+
+/// What decides who may use a file.
+pub(crate) fn access_of(node: &Node) -> io::Result<impl PartialEq + use<>> {
+    let (it, mut acls) = (node.file().metadata()?, xattrs(node)?);
+    acls.retain(|name, _| ACLS.contains(&&name[..]));
+    Ok((it.mode(), it.uid(), it.gid(), acls))
+}
+
+/// The flags of `chattr`, of a regular file or a directory that the caller may read.
+pub(crate) fn flags_of(node: &Node) -> Option<IFlags> {
+    let has_flags = node.metadata.is_file() || node.metadata.is_dir();
+    ioctl_getflags(has_flags.then(|| node.open().ok())??).ok()
 }
 
 /// The extended attributes that the caller may read.
@@ -80,10 +93,12 @@ impl<'a> Copier<'a> {
         if old.gid() != new.gid() {
             self.attempt(chown(&path, None, Some(old.gid())))?;
         }
-        let wanted = xattrs(self.old)?;
-        for inherited in xattrs(self.new)?.into_keys().filter(|name| ACLS.contains(&&name[..])) {
-            self.attempt(removexattr(&path, inherited))?;
+        let (mut wanted, present) = (xattrs(self.old)?, xattrs(self.new)?);
+        let is_extra = |name: &&Vec<u8>| ACLS.contains(&&name[..]) && !wanted.contains_key(*name);
+        for name in present.keys().filter(is_extra) {
+            self.attempt(removexattr(&path, &name[..]))?;
         }
+        wanted.retain(|name, value| present.get(name) != Some(value));
         // An ACL can take the permission to write the others.
         let (acls, others): (Vec<_>, Vec<_>) =
             wanted.iter().partition(|it| ACLS.contains(&&it.0[..]));
@@ -111,11 +126,16 @@ impl<'a> Copier<'a> {
         Ok(())
     }
 
+    /// Takes the rights from a directory's owner that it had only to be filled.
+    pub(crate) fn close(&mut self) -> io::Result<()> {
+        self.mode(0)
+    }
+
     /// Copies the times, and closes a directory. Call this after the last change of the content.
     pub(crate) fn finish(&mut self) -> io::Result<()> {
         let old = &self.old.metadata;
         if old.is_dir() {
-            self.mode(0)?;
+            self.close()?;
         }
         let times = Timestamps {
             last_access: Timespec { tv_sec: old.atime(), tv_nsec: old.atime_nsec() },

@@ -5,11 +5,14 @@
 #![doc(hidden)]
 
 mod attributes;
+mod deleted;
+mod marker;
 mod node;
 mod restore;
 mod subject;
 mod versions;
 
+pub use deleted::{Missing, MissingTree};
 pub use fs::internal::ListedSnapshot;
 pub use node::Node;
 pub use restore::{Progress, Restore, Restored};

@@ -11,6 +11,14 @@ use std::{
 
 use rustix::fs::{CWD, Mode, OFlags, open, openat};
 
+/// Begins the names of [markers](crate::marker).
+pub(crate) const RESERVED_PREFIX: &str = ".plumeria-undelete-";
+
+/// Whether a restore has made `name`. A snapshot may have caught it.
+pub(crate) fn is_reserved(name: &OsStr) -> bool {
+    name.as_encoded_bytes().starts_with(RESERVED_PREFIX.as_bytes())
+}
+
 /// A file, and its attributes when it was found.
 pub struct Node {
     handle: File,
@@ -69,6 +77,19 @@ impl Node {
         let mut names = entries.map(|it| Ok(it?.file_name())).collect::<io::Result<Vec<_>>>()?;
         names.sort();
         Ok(names)
+    }
+
+    /// The names that can be restored, in order, each with whether it is a directory.
+    pub(crate) fn entries(&self) -> io::Result<Vec<(OsString, bool)>> {
+        let mut entries = Vec::new();
+        for entry in std::fs::read_dir(self.path())? {
+            let entry = entry?;
+            if !is_reserved(&entry.file_name()) {
+                entries.push((entry.file_name(), entry.file_type()?.is_dir()));
+            }
+        }
+        entries.sort();
+        Ok(entries)
     }
 
     /// Opens a regular file or a directory for reading.

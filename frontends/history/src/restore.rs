@@ -1,9 +1,12 @@
 //! Copies a file or a tree from a snapshot into the current tree.
 //!
-//! A regular file gets its name only when it is whole and durable. A tree is filled in place, and what
-//! exists is kept, so an interrupted restore can be repeated.
+//! A file gets its name only when it is whole and durable. A tree is filled in place, and what exists is
+//! kept. [Markers](crate::marker) tell a repeated restore which directories it has to finish.
 
+mod directory;
 mod file;
+mod plan;
+mod step;
 
 use std::{
     collections::BTreeMap,
@@ -22,13 +25,16 @@ use client::failure::{Failure, Kind, OrFail as _, Outcome};
 use fs::internal::ListedSnapshot;
 use parking_lot::Mutex;
 use runtime::internal::canonicalize;
-use rustix::fs::{Mode, mkdirat};
 
+use self::{
+    directory::Directory,
+    step::{CONFLICT, Step},
+};
 use crate::{
-    attributes::Copier,
+    attributes::{Copier, flags_of},
     node::Node,
     subject::Subject,
-    versions::{cannot_read, compare},
+    versions::cannot_read,
 };
 
 /// Files that are copied at a time, so that their syncs share commits.
@@ -41,7 +47,7 @@ pub type Progress<'a> = &'a (dyn Fn(u64, u64) + Sync);
 pub struct Restore<'a> {
     /// Where to put the copy instead of the path.
     pub to: Option<&'a Path>,
-    /// Whether existing files that differ are replaced.
+    /// Whether existing files that differ are replaced, and directories get their old permissions.
     pub replaces: bool,
     /// Receives the progress.
     pub progress: Progress<'a>,
@@ -66,22 +72,14 @@ pub struct Restored {
 /// The state of a running restore.
 struct Run<'a> {
     request: &'a Restore<'a>,
+    /// The id of the snapshot.
+    snapshot: u32,
+    /// An interrupted restore of the path has left a marker.
+    is_repeated: bool,
     result: Mutex<Restored>,
     is_aborted: AtomicBool,
     /// The new files whose flags would forbid their other names, with their paths and old files.
     unflagged: Mutex<Vec<(PathBuf, Node, Node)>>,
-}
-
-/// A directory that is being filled. It is finished when its last entry is.
-struct Directory<'a> {
-    run: &'a Run<'a>,
-    /// Finishing a directory may close it, so the one above must wait.
-    _parent: Option<Arc<Self>>,
-    path: PathBuf,
-    /// Set if this restore has created the directory.
-    old: Option<Node>,
-    new: Node,
-    is_changed: AtomicBool,
 }
 
 /// An entry to restore, other than a directory.
@@ -93,6 +91,9 @@ struct Entry<'a> {
     /// Whether the name exists, and is to be replaced.
     replaces: bool,
 }
+
+/// The entries of a directory that are left to visit.
+type Names = std::vec::IntoIter<(OsString, bool)>;
 
 /// Walks the old tree, creates the directories, and hands the other entries to the threads.
 struct Walk<'a> {
@@ -106,8 +107,8 @@ struct Walk<'a> {
 }
 
 impl Restore<'_> {
-    /// Restores the path of `subject` as `snapshot` has it. Missing directories above it come back too.
-    pub fn run(&self, subject: &Subject, snapshot: &ListedSnapshot) -> Outcome<Restored> {
+    /// The file to restore.
+    fn source(&self, subject: &Subject, snapshot: &ListedSnapshot) -> Outcome<Node> {
         let old = subject.find_in(snapshot).or_fail(Kind::Failed, || cannot_read(snapshot))?;
         let absent = || {
             Failure::new(
@@ -122,8 +123,37 @@ impl Restore<'_> {
             let advice = format!("{} names a directory: add the name of the copy", to.display());
             return Err(Failure::usage(advice));
         }
+        Ok(old)
+    }
+
+    /// Changes nothing, and passes each path to `visit` that [`Self::run`] would restore.
+    pub fn plan(
+        &self,
+        subject: &Subject,
+        snapshot: &ListedSnapshot,
+        visit: &mut dyn FnMut(&Path),
+    ) -> Outcome<Restored> {
+        let existing =
+            self.target(subject).or_fail(Kind::Failed, || "cannot read the file".into())?;
+        Ok(plan::plan(self.source(subject, snapshot)?, existing, self.replaces, visit))
+    }
+
+    /// The file that is now where the restore puts its own.
+    pub fn target(&self, subject: &Subject) -> io::Result<Option<Node>> {
+        match self.to.map(Node::at) {
+            None => subject.current(),
+            Some(Err(error)) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Some(found) => found.map(Some),
+        }
+    }
+
+    /// Restores the path of `subject` as `snapshot` has it. Missing directories above it come back too.
+    pub fn run(&self, subject: &Subject, snapshot: &ListedSnapshot) -> Outcome<Restored> {
+        let old = self.source(subject, snapshot)?;
         let run = Run {
             request: self,
+            snapshot: snapshot.id,
+            is_repeated: self.to.is_none() && subject.unfinished_restore().is_some(),
             result: Mutex::default(),
             is_aborted: AtomicBool::new(false),
             unflagged: Mutex::default(),
@@ -145,27 +175,18 @@ impl Restore<'_> {
                     std::iter::from_fn(next).for_each(|entry: Entry<'_>| _ = entry.restore(None));
                 });
             }
-            Walk { run: &run, entries: sender, top, links: BTreeMap::new(), top_name: &name }
-                .run(old);
+            let (top, links) = (Arc::clone(&top), BTreeMap::new());
+            Walk { run: &run, entries: sender, top, links, top_name: &name }.run(old);
         });
         for (path, old, new) in std::mem::take(&mut *run.unflagged.lock()) {
             run.check(&path, run.copy_flags(&old, &new));
         }
+        drop(top);
         Ok(std::mem::take(&mut *run.result.lock()))
     }
 }
 
 impl<'a> Run<'a> {
-    fn existing(
-        &'a self,
-        new: Node,
-        parent: Option<Arc<Directory<'a>>>,
-        path: PathBuf,
-    ) -> Arc<Directory<'a>> {
-        let is_changed = AtomicBool::new(false);
-        Arc::new(Directory { run: self, _parent: parent, path, old: None, new, is_changed })
-    }
-
     /// The directory above `to`, and the name in it.
     fn parent_of(&'a self, to: &Path) -> io::Result<(Arc<Directory<'a>>, OsString)> {
         let (parent, name) = match to.parent().zip(to.file_name()) {
@@ -173,7 +194,7 @@ impl<'a> Run<'a> {
             None => (to.to_owned(), OsStr::new(".")),
         };
         let parent = Node::at(&canonicalize(&parent)?)?;
-        Ok((self.existing(parent, None, PathBuf::new()), name.to_owned()))
+        Ok((Arc::new(Directory::base(self, parent)), name.to_owned()))
     }
 
     /// As [`Self::parent_of`], for the path of `subject`.
@@ -183,18 +204,13 @@ impl<'a> Run<'a> {
         snapshot: &ListedSnapshot,
     ) -> io::Result<(Arc<Directory<'a>>, OsString)> {
         let missing = || io::Error::from(io::ErrorKind::NotFound);
-        let mut directory = self.existing(Node::at(&subject.mountpoint)?, None, PathBuf::new());
+        let mut directory = Arc::new(Directory::base(self, Node::at(&subject.mountpoint)?));
         let (old_root, mut old_path) =
             (subject.root_in(snapshot)?.ok_or_else(missing)?, PathBuf::new());
         for name in subject.inside.parent().into_iter().flatten() {
             old_path.push(name);
-            directory = match directory.new.child(name)? {
-                Some(found) => self.existing(found, Some(directory), PathBuf::new()),
-                None => {
-                    let old = old_root.descend(&old_path)?.ok_or_else(missing)?;
-                    directory.create_directory(name, old, PathBuf::new())?
-                }
-            };
+            let old = old_root.descend(&old_path)?.ok_or_else(missing)?;
+            directory = directory.enter(name, (old, directory.new.child(name)?), None)?;
         }
         Ok((directory, subject.inside.file_name().unwrap_or(OsStr::new(".")).to_owned()))
     }
@@ -211,69 +227,16 @@ impl<'a> Run<'a> {
 
     fn copy_flags(&self, old: &Node, new: &Node) -> io::Result<()> {
         let mut copier = Copier::new(old, new);
-        copier.flags(&old.open()?, new.file())?;
+        let opened = new.open()?;
+        copier.flags(&old.open()?, &opened)?;
         self.result.lock().partial += u64::from(copier.is_partial);
-        new.file().sync_all()
+        opened.sync_all()
     }
 
     fn count(&self, bytes: u64, entries: u64) {
         let mut result = self.result.lock();
         (result.bytes, result.entries) = (result.bytes + bytes, result.entries + entries);
         (self.request.progress)(bytes, entries);
-    }
-}
-
-impl<'a> Directory<'a> {
-    fn create_directory(
-        self: Arc<Self>,
-        name: &OsStr,
-        old: Node,
-        path: PathBuf,
-    ) -> io::Result<Arc<Self>> {
-        mkdirat(&self.new, name, Mode::RWXU)?;
-        self.is_changed.store(true, Relaxed);
-        // Another user may have replaced it with something that must not get these attributes.
-        let is_own = |it: &Node| {
-            it.metadata.is_dir()
-                && it.metadata.uid() == rustix::process::geteuid().as_raw()
-                && it.names().is_ok_and(|names| names.is_empty())
-        };
-        let new = self.new.child(name)?.filter(is_own);
-        let new = new.ok_or_else(|| io::Error::other("the new directory was replaced"))?;
-        let mut copier = Copier::new(&old, &new);
-        copier.access()?;
-        let run = self.run;
-        run.result.lock().partial += u64::from(copier.is_partial);
-        run.count(0, 1);
-        let (old, is_changed) = (Some(old), AtomicBool::new(true));
-        Ok(Arc::new(Self { run, _parent: Some(self), path, old, new, is_changed }))
-    }
-
-    fn finish(&self) -> io::Result<()> {
-        if !self.is_changed.load(Relaxed) {
-            return Ok(());
-        }
-        let opened = match self.new.open() {
-            // The caller may add names to a directory without the right to read it.
-            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Ok(()),
-            opened => opened?,
-        };
-        // A directory that is closed could not be filled by the next attempt.
-        if let Some(old) = self.old.as_ref().filter(|_| !self.run.is_aborted.load(Relaxed)) {
-            let mut copier = Copier::new(old, &self.new);
-            copier.finish()?;
-            if let Ok(old) = old.open() {
-                copier.flags(&old, &opened)?;
-            }
-            self.run.result.lock().partial += u64::from(copier.is_partial);
-        }
-        opened.sync_all()
-    }
-}
-
-impl Drop for Directory<'_> {
-    fn drop(&mut self) {
-        self.run.check(&self.path, self.finish());
     }
 }
 
@@ -285,7 +248,7 @@ impl<'a> Walk<'a> {
         while let Some((old, directory, names)) =
             stack.last_mut().filter(|_| !self.run.is_aborted.load(Relaxed))
         {
-            let Some(name) = names.next() else {
+            let Some((name, _)) = names.next() else {
                 stack.pop();
                 continue;
             };
@@ -306,36 +269,35 @@ impl<'a> Walk<'a> {
         directory: Arc<Directory<'a>>,
         name: &OsStr,
         path: PathBuf,
-    ) -> io::Result<Option<(Node, Arc<Directory<'a>>, std::vec::IntoIter<OsString>)>> {
+    ) -> io::Result<Option<(Node, Arc<Directory<'a>>, Names)>> {
         let existing = directory.new.child(name)?;
-        let are_directories =
-            (old.metadata.is_dir(), existing.as_ref().map(|it| it.metadata.is_dir()));
-        match (are_directories, existing) {
-            ((true, None | Some(true)), existing) => {
-                let (names, source) = (old.names()?.into_iter(), old.duplicate()?);
-                let new = match existing {
-                    Some(found) => self.run.existing(found, Some(directory), path),
-                    None => directory.create_directory(name, old, path)?,
-                };
-                return Ok(Some((source, new, names)));
+        match Step::of(&old, existing.as_ref(), self.run.request.replaces)? {
+            Step::Enter => {
+                let (names, source) = (old.entries()?.into_iter(), old.duplicate()?);
+                return Ok(Some((
+                    source,
+                    directory.enter(name, (old, existing), Some(path))?,
+                    names,
+                )));
             }
-            ((false, _), Some(existing))
-                if compare(&old, &existing)?.unwrap_or(!self.run.request.replaces) =>
-            {
-                self.note_link(&old, &path);
-            }
-            ((false, None | Some(false)), existing)
-                if existing.is_none() || self.run.request.replaces =>
-            {
+            Step::Copy => {
                 let (name, replaces) = (name.to_owned(), existing.is_some());
                 self.restore(Entry { old, directory, name, path, replaces })?;
             }
-            ((is_directory, _), _) if is_directory || self.run.request.replaces => {
-                let conflict =
-                    "it is a directory where the snapshot has a file, or the reverse; move it away";
-                self.run.result.lock().errors.push((path, io::Error::other(conflict)));
+            Step::Skip => {
+                self.note_link(&old, &path);
+                // A file gets its flags after its name.
+                let may_lack_flags = |it: &Node| {
+                    (directory.is_new || self.run.is_repeated) && flags_of(&old) != flags_of(it)
+                };
+                if let Some(new) = existing.filter(may_lack_flags) {
+                    self.run.unflagged.lock().push((path, old, new));
+                }
             }
-            _ => self.run.result.lock().kept += 1,
+            Step::Keep => self.run.result.lock().kept += 1,
+            Step::Conflict => {
+                self.run.result.lock().errors.push((path, io::Error::other(CONFLICT)));
+            }
         }
         Ok(None)
     }

@@ -18,7 +18,7 @@ use fs::{
 use runtime::{control, internal::canonicalize_existing};
 use rustix::io::Errno;
 
-use crate::node::Node;
+use crate::{marker, node::Node};
 
 /// A path whose past is wanted. It need not exist.
 pub struct Subject {
@@ -73,13 +73,24 @@ impl Subject {
     }
 
     /// The file as it is now.
-    pub(crate) fn current(&self) -> io::Result<Option<Node>> {
+    pub fn current(&self) -> io::Result<Option<Node>> {
         self.root.descend(&self.inside)
     }
 
     /// The file in `snapshot`.
-    pub(crate) fn find_in(&self, snapshot: &ListedSnapshot) -> io::Result<Option<Node>> {
+    pub fn find_in(&self, snapshot: &ListedSnapshot) -> io::Result<Option<Node>> {
         self.root_in(snapshot)?.map_or(Ok(None), |root| root.descend(&self.inside))
+    }
+
+    /// The snapshot from which this user has begun to restore the path, or a directory above it.
+    pub fn unfinished_restore(&self) -> Option<&ListedSnapshot> {
+        let (mut directory, mut id) = (self.root.duplicate().ok(), None);
+        for name in self.inside.iter().chain([marker::ITSELF.as_ref()]) {
+            let Some(found) = directory else { break };
+            id = marker::read(&found, name).or(id);
+            directory = found.child(name).ok().flatten();
+        }
+        self.snapshots.iter().find(|it| Some(it.id) == id)
     }
 
     /// The directory of the mount point in `snapshot`.

@@ -15,7 +15,11 @@ use fs::{
 };
 use rustix::fs::readlinkat;
 
-use crate::{attributes, node::Node, subject::Subject};
+use crate::{
+    attributes,
+    node::{self, Node},
+    subject::Subject,
+};
 
 /// Larger files are not compared. They count as changed whenever their inodes have changed.
 const MAX_COMPARED_BYTES: u64 = 16 << 20;
@@ -28,6 +32,8 @@ pub struct Version<'a> {
     pub snapshots: Vec<&'a ListedSnapshot>,
     /// Whether the path has this state now.
     pub is_current: bool,
+    /// Whether the file at the path is now a later copy of this version, as after a restore.
+    pub is_restored: bool,
 }
 
 /// An entry that a directory had in a snapshot, and has no longer.
@@ -83,7 +89,22 @@ pub(crate) fn compare(one: &Node, other: &Node) -> io::Result<Option<bool>> {
     Ok(Some(contents.is_some_and(|(a, b)| a == b)))
 }
 
-fn unless_denied<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+/// Whether two regular files of one size have the same bytes and extended attributes.
+pub(crate) fn have_same_content(one: &Node, other: &Node) -> io::Result<bool> {
+    let (mut files, mut left) = ([one.open()?, other.open()?], one.metadata.len());
+    let mut parts = [Vec::new(), Vec::new()];
+    while left > 0 && parts[0] == parts[1] {
+        let length = left.min(1 << 20);
+        for (file, part) in files.iter_mut().zip(&mut parts) {
+            part.resize(length as usize, 0);
+            file.read_exact(part)?;
+        }
+        left -= length;
+    }
+    Ok(parts[0] == parts[1] && attributes::xattrs(one)? == attributes::xattrs(other)?)
+}
+
+pub(crate) fn unless_denied<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(None),
         result => result.map(Some),
@@ -125,9 +146,14 @@ impl<'a> History<'a> {
             _ => {
                 let is_current =
                     self.current.as_ref().map_or(Ok(false), |it| are_equal(&node, it))?;
-                let metadata = node.metadata.clone();
-                self.versions.push(Version { metadata, snapshots: vec![snapshot], is_current });
+                let (metadata, snapshots) = (node.metadata.clone(), vec![snapshot]);
+                self.versions.push(Version { metadata, snapshots, is_current, is_restored: false });
             }
+        }
+        let identity = |it: &Metadata| (without_snapshot(InodeNo(it.ino())), it.created().ok());
+        if let Some((version, current)) = self.versions.last_mut().zip(self.current.as_ref()) {
+            version.is_restored |=
+                version.is_current && identity(&node.metadata) != identity(&current.metadata);
         }
         Ok(Some(node))
     }
@@ -145,6 +171,7 @@ impl<'a> History<'a> {
                 let Some(directory) = self.subject.find_in(snapshot)? else { return Ok(()) };
                 for name in directory.names()? {
                     if !present.contains(&name)
+                        && !node::is_reserved(&name)
                         && !deleted.contains_key(&name)
                         && let Some(Node { metadata, .. }) = directory.child(&name)?
                     {

@@ -64,7 +64,7 @@ def cluster(packages: str = "", tool: Tool | None = None, *checks: Check) -> Nee
     return Needs((root, fuse, namespaces, *checks), f"fuse3 procps iproute2 {packages}", tool)
 
 
-MOUNTED = cluster("acl attr curl e2fsprogs libnbd-bin openssl qemu-utils rsync xz-utils")
+MOUNTED = cluster("acl attr curl e2fsprogs libnbd-bin openssl qemu-utils rsync strace xz-utils")
 
 # The first pattern that matches a step applies.
 STEPS = {

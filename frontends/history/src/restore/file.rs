@@ -10,14 +10,14 @@ use std::{
 
 use rustix::{
     fs::{
-        AtFlags, CWD, FileType, IFlags, Mode, OFlags, SeekFrom, ioctl_getflags, linkat, mknodat,
-        openat, readlinkat, renameat, seek, symlinkat, unlinkat,
+        AtFlags, CWD, FileType, IFlags, Mode, OFlags, RenameFlags, SeekFrom, ioctl_getflags,
+        linkat, mknodat, openat, readlinkat, renameat_with, seek, symlinkat, unlinkat,
     },
     io::Errno,
 };
 
 use super::Entry;
-use crate::{attributes::Copier, node::Node};
+use crate::{attributes::Copier, marker, node::Node};
 
 /// The bytes that are copied between two reports of progress.
 const STEP_BYTES: u64 = 8 << 20;
@@ -32,28 +32,36 @@ impl Entry<'_> {
         let restored = match first {
             Some(first) => self.link(first),
             None if self.old.metadata.is_file() => self.copy_file(),
-            None => self.create(|name| self.make_special(name)),
+            None => self.create(true, |name| self.make_special(name)),
         };
         run.check(&self.path, restored).inspect(|()| run.count(0, 1))
     }
 
-    /// Calls `make` with the entry's name. To replace a file, uses another name and renames that.
-    fn create(&self, make: impl FnOnce(&OsStr) -> io::Result<()>) -> io::Result<()> {
+    /// Calls `make` with the entry's name. To replace a file, or if `make` `has_steps`, uses another
+    /// name and renames that.
+    fn create(
+        &self,
+        has_steps: bool,
+        make: impl FnOnce(&OsStr) -> io::Result<()>,
+    ) -> io::Result<()> {
         let directory = &self.directory.new;
-        self.directory.is_changed.store(true, Relaxed);
-        if !self.replaces {
+        self.directory.begin_change();
+        if !self.replaces && !has_steps {
             return make(&self.name);
         }
-        let temporary = format!(".undelete-{}-{:x}", std::process::id(), self.old.metadata.ino());
-        let made = make(temporary.as_ref())
-            .and_then(|()| Ok(renameat(directory, &temporary, directory, &self.name)?));
+        let temporary = marker::temporary_name(&self.name);
+        // An interrupted restore may have left it.
+        let _ = unlinkat(directory, &temporary, AtFlags::empty());
+        let flags = if self.replaces { RenameFlags::empty() } else { RenameFlags::NOREPLACE };
+        let made = make(&temporary)
+            .and_then(|()| Ok(renameat_with(directory, &temporary, directory, &self.name, flags)?));
         // A rename between two names of one file leaves both.
         let _ = unlinkat(directory, &temporary, AtFlags::empty());
         made
     }
 
     fn link(&self, file: &Node) -> io::Result<()> {
-        self.create(|name| {
+        self.create(false, |name| {
             Ok(linkat(CWD, file.path(), &self.directory.new, name, AtFlags::SYMLINK_FOLLOW)?)
         })
     }

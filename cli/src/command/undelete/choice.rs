@@ -1,0 +1,82 @@
+//! Chooses the snapshot from which a path is restored.
+
+use std::path::Path;
+
+use client::failure::{Failure, Kind, Outcome};
+use history::{History, ListedSnapshot, Subject, Version};
+use server::shell::quoted;
+
+use crate::{
+    args::files::Undelete,
+    command::versions::{not_found, report_denied},
+    local_time, output,
+};
+
+/// The snapshot to restore from. Also returns the size, if the path is known to be a file there.
+pub(super) fn choose<'a>(
+    subject: &'a Subject,
+    path: &Path,
+    request: &Undelete,
+    before: Option<i64>,
+) -> Outcome<(&'a ListedSnapshot, Option<u64>)> {
+    let fail = |message: String| Failure::new(Kind::Failed, message);
+    let versions = format!("`plumeria versions {}`", quoted(path));
+    if let Some(name) = &request.snapshot {
+        let found = subject.snapshots.iter().find(|it| it.name == *name);
+        return Ok((
+            found.ok_or_else(|| fail(format!("there is no snapshot {name}: see {versions}")))?,
+            None,
+        ));
+    }
+    // A later snapshot may have the half-restored tree.
+    if let Some(snapshot) = subject.unfinished_restore()
+        && before.is_none()
+        && request.to.is_none()
+        && subject.find_in(snapshot).is_ok_and(|it| it.is_some())
+    {
+        output::notice(&format!(
+            "continuing an unfinished restore from snapshot {}",
+            snapshot.name
+        ));
+        return Ok((snapshot, None));
+    }
+    let is_early = |it: &&ListedSnapshot| before.is_none_or(|time| it.created < time);
+    let newest = |it: &Version<'a>| it.snapshots.iter().copied().rfind(is_early);
+    // The version of a directory says nothing of the files below it.
+    let is_wanted = |it: &Version<'a>| {
+        newest(it).is_some() && (before.is_some() || !it.is_current || it.metadata.is_dir())
+    };
+    // Otherwise each repetition would replace the file with another version.
+    let checks_repetition = request.replace && before.is_none() && request.to.is_none();
+    let suffice = |all: &[Version<'a>]| {
+        all.last().is_some_and(|it| is_wanted(it) && (it.metadata.is_dir() || !checks_repetition))
+    };
+    let history = History::read(subject, suffice);
+    let history = history.map_err(|it| it.context(format!("cannot restore {}", path.display())))?;
+    if history.versions.is_empty() {
+        return Err(not_found(path, subject, &history));
+    }
+    report_denied(&history);
+    let is_restored =
+        |it: &&Version<'a>| checks_repetition && it.is_restored && !it.metadata.is_dir();
+    if let Some(version) = history.versions.iter().find(is_restored) {
+        return Err(fail(format!(
+            "nothing was restored: {} is a copy of its version in snapshot {} already. For another \
+             one, see {versions}, and add --snapshot or --before",
+            path.display(),
+            version.newest().name
+        )));
+    }
+    let version = history.versions.iter().find(|it| is_wanted(it));
+    let found = version
+        .and_then(|it| Some((newest(it)?, it.metadata.is_file().then_some(it.metadata.len()))));
+    found.ok_or_else(|| {
+        fail(match before {
+            Some(time) => {
+                let time = local_time::format(time);
+                format!("no snapshot from before {time} has {}: see {versions}", path.display())
+            }
+            None => format!("no snapshot has another version of {}", path.display()),
+        })
+    })
+}

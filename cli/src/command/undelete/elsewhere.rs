@@ -1,0 +1,76 @@
+//! Tells what other snapshots have below a restored directory, and how to get that.
+
+use std::{collections::BTreeMap, path::Path};
+
+use client::{
+    failure::{Kind, OrFail as _, Outcome},
+    format_time,
+};
+use history::{ListedSnapshot, Node, Subject};
+use serde_json::{Value, json};
+use server::shell::quoted;
+
+use crate::{
+    command::versions::find_missing,
+    local_time,
+    output::{self, Output},
+};
+
+/// The most snapshots that are suggested on a terminal.
+const MAX_SUGGESTED: usize = 5;
+
+/// The missing entries that a snapshot is the last to have.
+pub(super) struct Elsewhere<'a> {
+    snapshot: &'a ListedSnapshot,
+    entries: u64,
+    example: String,
+    command: String,
+}
+
+/// Finds what neither `target` nor the `chosen` snapshot has. The newest snapshot comes first.
+pub(super) fn find<'a>(
+    subject: &'a Subject,
+    (path, to): (&Path, Option<&Path>),
+    (target, chosen): (Option<Node>, &ListedSnapshot),
+    output: Output,
+) -> Outcome<Vec<Elsewhere<'a>>> {
+    let cannot = || format!("cannot read snapshot {}", chosen.name);
+    let source = subject.find_in(chosen).or_fail(Kind::Failed, cannot)?;
+    let Some(source) = source.filter(|it| it.metadata.is_dir()) else { return Ok(Vec::new()) };
+    let present: Vec<Node> = target.into_iter().chain([source]).collect();
+    let to = to.map(|to| format!(" --to {}", quoted(to))).unwrap_or_default();
+    let mut by_snapshot = BTreeMap::new();
+    for (entry, missing) in find_missing(subject, &present, output)?.entries {
+        let snapshot = missing.snapshot;
+        let begin = || Elsewhere {
+            snapshot,
+            entries: 0,
+            example: output::printable(&entry.to_string_lossy()),
+            command: format!("plumeria undelete {} --snapshot {}{to}", quoted(path), snapshot.name),
+        };
+        by_snapshot.entry(snapshot.id).or_insert_with(begin).entries += 1;
+    }
+    Ok(by_snapshot.into_values().rev().collect())
+}
+
+pub(super) fn to_json(all: &[Elsewhere<'_>]) -> Value {
+    let describe = |it: &Elsewhere<'_>| {
+        let ListedSnapshot { name, created, .. } = it.snapshot;
+        json!({ "snapshot": name, "taken": format_time(*created), "entries": it.entries })
+    };
+    all.iter().map(describe).collect()
+}
+
+/// Writes to the standard error, so that scripts and failures show it too.
+pub(super) fn suggest(all: &[Elsewhere<'_>], path: &Path) {
+    if all.is_empty() {
+        return;
+    }
+    let total = output::count(all.iter().map(|it| it.entries).sum::<u64>(), "more entry");
+    output::notice(&format!("note: other snapshots have {total} below {}:", path.display()));
+    for Elsewhere { snapshot, entries, example, command } in all.iter().take(MAX_SUGGESTED) {
+        let time = local_time::format(snapshot.created);
+        output::notice(&format!("  {entries} last seen {time}, such as {example}: {command}"));
+    }
+    output::notice(&format!("  all of them: plumeria versions {} --deleted", quoted(path)));
+}
