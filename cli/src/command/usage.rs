@@ -1,6 +1,7 @@
 //! `plumeria usage`: the space and the files of a tree by directory, user, group and age.
 
 mod report;
+mod snapshots;
 mod tally;
 mod walk;
 
@@ -33,7 +34,10 @@ use rustix::{
 };
 use world::{Address, World};
 
-use self::tally::{File, Tally};
+use self::{
+    snapshots::Snapshots,
+    tally::{File, Tally},
+};
 use crate::{
     args::files::Usage,
     output::{self, Output},
@@ -75,7 +79,7 @@ pub(crate) async fn run(
         None => output::progress_bar(0, "{human_pos} files, {per_sec}, {elapsed}"),
     };
     let mut tally = Tally::new(world.clock.wall().seconds, request.depth, request.top);
-    let client = tree.client();
+    let (client, mut snapshots) = (tree.client(), Snapshots::default());
     if let Some((config, client)) = &client {
         let measure = async {
             let connector = session::tool_connector(world, client, "usage", timeout).await?;
@@ -86,6 +90,10 @@ pub(crate) async fn run(
                 if let Err(error) = store(world, client, &report, timeout).await {
                     tracing::warn!("cannot store the report for the dashboard: {error:#}");
                 }
+            }
+            match Snapshots::measure(world, (client, &connector), timeout).await {
+                Ok(measured) => snapshots = measured,
+                Err(error) => tracing::warn!("cannot measure the snapshots: {error:#}"),
             }
             Ok(())
         };
@@ -98,14 +106,17 @@ pub(crate) async fn run(
         };
         let closed = Node::at(&tree.path).and_then(|root| walk::walk(root, &mut visit));
         tally.closed = closed.or_fail(Kind::Failed, cannot)?;
+        snapshots = Snapshots::count(&tree.path, timeout);
     }
     drop(bar);
     if output.json {
         let mut json = report::json(&tally, &shown);
         json["method"] = if client.is_some() { "snapshot" } else { "walk" }.into();
+        snapshots.add_to(&mut json);
         output.json(&json);
     } else {
         report::print(&tally, &shown, request.top, output);
+        snapshots.print(output);
     }
     if tally.closed > 0 {
         let closed = output::count(tally.closed, "directory");

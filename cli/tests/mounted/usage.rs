@@ -106,3 +106,22 @@ fn full_volume_is_measured_without_a_snapshot() {
     assert_eq!(report["method"], "walk");
     assert_equals_du(&cluster, &report, "", "mnt");
 }
+
+#[test]
+fn space_in_snapshots_is_told() {
+    let cluster = Cluster::new();
+    cluster.start(&["--no-dashboard"]);
+    assert_eq!(json(&cluster, "$P usage mnt")["snapshot_bytes"], 0);
+    sh(&cluster, "head -c 8M /dev/urandom >mnt/file; $P snapshot create data one; rm mnt/file");
+    eventually(|| {
+        let report = json(&cluster, "$P usage mnt");
+        if report["snapshot_bytes"].as_u64() >= Some(8 << 20) {
+            Ok(())
+        } else {
+            Err(report.to_string())
+        }
+    });
+    assert!(sh(&cluster, "$P usage mnt").contains("MiB of earlier and deleted data in 1 snapshot"));
+    let report = json(&cluster, "as 1001 usage mnt");
+    assert_eq!((&report["snapshots"], &report["snapshot_bytes"]), (&1.into(), &Value::Null));
+}
