@@ -165,7 +165,7 @@ impl Tx<'_> {
     fn drop_link(&mut self, ino: InodeNo) -> Result<(), Stop> {
         let now = self.now();
         let inode = self.inode_mut(ino)?;
-        inode.ctime = now;
+        inode.touch_attributes(now);
         let is_directory = inode.file_type() == Some(FileType::Directory);
         inode.links = if is_directory { 0 } else { inode.links.saturating_sub(1) };
         if inode.links > 0 {

@@ -75,6 +75,7 @@ pub struct Statx {
     pub btime: Wall,
     /// The flags that `chattr` sets.
     pub flags: InodeFlags,
+    pub(crate) data_stamp: Wall,
 }
 
 /// The result of a lookup. Both outcomes may be cached until their `valid_until`.

@@ -84,11 +84,11 @@ impl Conditions {
         {
             return Err(failed());
         }
-        // A program that replaces a file may give it an earlier mtime.
-        let changed = timestamp(object.node.attributes.ctime).max(modified);
+        // A program that replaces a file may give it an earlier mtime, so only the very same one counts.
+        let changed = timestamp(object.node.attributes.ctime).max(modified.clone());
         Ok(match &self.if_none_match {
             Some(list) => !has_etag(list, etag),
-            None => self.modified_since.as_ref().is_none_or(|since| changed > *since),
+            None => self.modified_since.as_ref().is_none_or(|it| *it != modified && changed > *it),
         })
     }
 

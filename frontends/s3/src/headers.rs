@@ -13,6 +13,11 @@ use crate::{
 };
 
 const METADATA_PREFIX: &str = "x-amz-meta-";
+/// The user metadata in which rclone and s3cmd look for the MD5 if the ETag is none.
+const RCLONE_MD5: &str = "x-amz-meta-md5chksum";
+const S3CMD_ATTRIBUTES: &str = "x-amz-meta-s3cmd-attrs";
+/// Has the MD5 that the gateway has added to those. Some clients send all metadata back with new data.
+const ADDED_MD5: &str = "x-amz-meta-plumeria-md5";
 
 pub(crate) const STORED: [&str; 6] = [
     "cache-control",
@@ -73,6 +78,21 @@ fn is_stored(name: &str) -> bool {
     name.starts_with(METADATA_PREFIX) || STORED.contains(&name)
 }
 
+/// Takes out what [`StoredHeaders::add_md5`] has added, and leaves a hash that the client has computed.
+fn remove_added_md5(headers: &mut BTreeMap<String, String>) {
+    let added = headers.remove(ADDED_MD5).and_then(|text| u128::from_str_radix(&text, 16).ok());
+    let Some(md5) = added else { return };
+    if headers.get(RCLONE_MD5) == Some(&BASE64_STANDARD.encode(md5.to_be_bytes())) {
+        headers.remove(RCLONE_MD5);
+    }
+    let (fields, added) = (headers.remove(S3CMD_ATTRIBUTES), format!("md5:{md5:032x}"));
+    let others: Vec<&str> =
+        fields.iter().flat_map(|it| it.split('/')).filter(|it| **it != added).collect();
+    if !others.is_empty() {
+        headers.insert(S3CMD_ATTRIBUTES.to_owned(), others.join("/"));
+    }
+}
+
 /// The content type, user metadata and similar headers of an object, by name.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct StoredHeaders(BTreeMap<String, String>);
@@ -89,6 +109,7 @@ impl StoredHeaders {
                 encodings.split(',').filter(|it| it.trim() != "aws-chunked").collect();
             *encodings = kept.join(",").trim().to_owned();
         }
+        remove_added_md5(&mut stored);
         stored.retain(|name, value| !value.is_empty() || name.starts_with(METADATA_PREFIX));
         let bytes_below = |prefix: &str| -> usize {
             let size = |(name, value): (&String, &String)| {
@@ -109,10 +130,11 @@ impl StoredHeaders {
         self.0.keys().any(|name| name.starts_with(METADATA_PREFIX))
     }
 
-    /// Adds the user metadata in which s3cmd and rclone look for the MD5 if the ETag is none.
+    /// Adds the MD5 for sync tools. The result is only for a reply.
     pub(crate) fn add_md5(&mut self, md5: u128) {
-        self.0.insert("x-amz-meta-md5chksum".to_owned(), BASE64_STANDARD.encode(md5.to_be_bytes()));
-        let fields = self.0.entry("x-amz-meta-s3cmd-attrs".to_owned()).or_default();
+        self.0.insert(ADDED_MD5.to_owned(), format!("{md5:032x}"));
+        self.0.insert(RCLONE_MD5.to_owned(), BASE64_STANDARD.encode(md5.to_be_bytes()));
+        let fields = self.0.entry(S3CMD_ATTRIBUTES.to_owned()).or_default();
         let others = fields.split('/').filter(|it| !it.is_empty() && !it.starts_with("md5:"));
         *fields = others.chain([format!("md5:{md5:032x}").as_str()]).collect::<Vec<_>>().join("/");
     }

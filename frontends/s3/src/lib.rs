@@ -13,6 +13,7 @@
 //! | `bucket` | Finding, storing and deleting objects |
 //! | `names`, `listing` | Listings in key order |
 //! | `upload`, `cleanup` | Multipart uploads |
+//! | `version`, `hashes` | The ETag and the MD5 of files that a mount has written |
 //! | `objects` | The requests and replies of the protocol |
 //! | `requests` | Which operation a request names, and whether all of it is understood |
 //! | `server` | Connections, TLS, signatures, access keys and origins |
@@ -25,6 +26,7 @@ mod conditions;
 mod error;
 #[doc(hidden)]
 pub mod fuzz;
+mod hashes;
 mod headers;
 mod identity;
 mod key;
@@ -39,6 +41,7 @@ mod record;
 mod requests;
 mod server;
 mod upload;
+mod version;
 mod writer;
 
 pub use identity::Identity;

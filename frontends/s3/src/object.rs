@@ -14,6 +14,7 @@ use crate::{
     headers::StoredHeaders,
     node::Node,
     record::{ATTRIBUTE, Content, Record},
+    version::Version,
 };
 
 /// The end of the year 9999, in seconds. The protocol's dates have four digits for the year.
@@ -27,6 +28,7 @@ pub(crate) fn timestamp(time: Wall) -> Timestamp {
 
 pub(crate) struct Object {
     pub(crate) node: Arc<Node>,
+    pub(crate) version: Version,
     pub(crate) headers: StoredHeaders,
     pub(crate) content: Content,
 }
@@ -42,21 +44,27 @@ impl Object {
         if node.is_directory() && record.is_none() && !node.is_empty().await? {
             return Ok(None);
         }
+        let version = Version::new((node.attributes, node.stamped_attributes().await?.1));
         // A hash of the data is only for those who may read the data.
         let record = match record {
             Some(record) if node.allows(user, READ).await? => record,
             _ if node.is_file() => {
-                let content = Content::derived(&node.attributes);
-                return Ok(Some(Self { node, headers: StoredHeaders::default(), content }));
+                let content = Content::derived(&version);
+                return Ok(Some(Self {
+                    node,
+                    version,
+                    headers: StoredHeaders::default(),
+                    content,
+                }));
             }
             _ => Record::default(),
         };
         let (headers, content) = if node.is_file() {
-            record.apply_to(&node.attributes)
+            record.apply_to(&version)
         } else {
             (record.headers, Content::empty())
         };
-        Ok(Some(Self { node, headers, content }))
+        Ok(Some(Self { node, version, headers, content }))
     }
 
     pub(crate) fn size(&self) -> u64 {

@@ -25,6 +25,7 @@ use crate::{
     bucket::Bucket,
     cleanup,
     error::{Code, Result, no_such_bucket, reply},
+    hashes::Hashes,
     headers::check_supported,
     identity::Identity,
     key::is_bucket_name,
@@ -69,6 +70,7 @@ pub struct Objects {
     options: Arc<Options>,
     session: Arc<RwLock<Session>>,
     completions: Arc<Turns>,
+    hashes: Arc<Hashes>,
 }
 
 /// A file system, and what is cached from it.
@@ -91,7 +93,8 @@ impl Objects {
     #[must_use]
     pub fn new(world: World, fs: Arc<Fs>, options: Options) -> Self {
         let session = Arc::new(RwLock::new(Session::new(&world, fs)));
-        Self { world, options: Arc::new(options), session, completions: Arc::default() }
+        let (completions, hashes) = Default::default();
+        Self { world, options: Arc::new(options), session, completions, hashes }
     }
 
     pub(crate) fn region(&self) -> &str {

@@ -5,7 +5,6 @@ use std::{collections::VecDeque, io, ops::Range, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use fs::Attributes;
 use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use s3s::{
@@ -17,12 +16,14 @@ use s3s::{
 use crate::{
     error::{Error, Result},
     node::Node,
+    object::Object,
+    version::Version,
     writer::{CHUNK_BYTES, Source},
 };
 
 pub(crate) struct Reader {
     file: Arc<Node>,
-    version: Attributes,
+    version: Version,
     left: Range<u64>,
     /// The checksums of the remaining chunks, if they were read in advance.
     expected: VecDeque<[u8; 8]>,
@@ -39,15 +40,14 @@ impl Source for Reader {
         self.file.fs.drop_behind(self.file.ino(), start, chunk.len() as u64);
         let is_same = match self.expected.pop_front() {
             Some(expected) => Crc64Nvme::checksum(&chunk) == expected,
-            None => has_same_data(&self.version, &now),
+            None => now == self.version,
         };
-        self.version = now;
         if is_same { Ok(Some(chunk)) } else { Err(Error::Raced) }
     }
 }
 
-/// Reads the first chunk of `bytes`, and then the file's attributes.
-async fn read_chunk(file: &Node, bytes: &mut Range<u64>) -> Result<Option<(Bytes, Attributes)>> {
+/// Reads the first chunk of `bytes`, and then the file's version.
+async fn read_chunk(file: &Node, bytes: &mut Range<u64>) -> Result<Option<(Bytes, Version)>> {
     if bytes.is_empty() {
         return Ok(None);
     }
@@ -60,32 +60,25 @@ async fn read_chunk(file: &Node, bytes: &mut Range<u64>) -> Result<Option<(Bytes
         return Err(Error::Raced);
     }
     bytes.start += length;
-    Ok(Some((chunk, file.current_attributes().await?)))
-}
-
-/// A new ctime may hide a write whose mtime was restored. It is accepted only together with a new
-/// link count, which is how a PUT or a DELETE of the key shows.
-fn has_same_data(before: &Attributes, now: &Attributes) -> bool {
-    (before.size, before.mtime) == (now.size, now.mtime)
-        && (before.ctime == now.ctime || before.nlink != now.nlink)
+    Ok(Some((chunk, Version::new(file.stamped_attributes().await?))))
 }
 
 impl Reader {
-    pub(crate) fn new(file: &Arc<Node>, bytes: Range<u64>) -> Self {
+    pub(crate) fn new(object: &Object, bytes: Range<u64>) -> Self {
         Self {
-            file: Arc::clone(file),
-            version: file.attributes,
+            file: Arc::clone(&object.node),
+            version: object.version,
             left: bytes,
             expected: VecDeque::new(),
         }
     }
 
     /// Reads all chunks once, and accepts meanwhile that the file grows. Their checksums then take the
-    /// place of the attributes, which cannot tell an append from an overwrite.
+    /// place of the version, which cannot tell an append from an overwrite.
     pub(crate) async fn read_in_advance(&mut self) -> Result<()> {
         let mut left = self.left.clone();
         while let Some((chunk, now)) = read_chunk(&self.file, &mut left).await? {
-            if now.size <= self.version.size && !has_same_data(&self.version, &now) {
+            if now.size <= self.version.size && now != self.version {
                 return Err(Error::Raced);
             }
             self.version = now;
@@ -95,10 +88,10 @@ impl Reader {
     }
 
     /// The MD5 of the data.
-    pub(crate) async fn md5(mut self) -> Result<u128> {
+    pub(crate) async fn md5(self) -> Result<u128> {
         let (mut md5, mut left) = (Md5::new(), self.left.clone());
         while let Some((chunk, now)) = read_chunk(&self.file, &mut left).await? {
-            if !has_same_data(&std::mem::replace(&mut self.version, now), &now) {
+            if now != self.version {
                 return Err(Error::Raced);
             }
             md5.update(&chunk);

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     checksum::{Algorithm, Checksum, Digests, md5_hex},
     headers::StoredHeaders,
+    version::Version,
 };
 
 /// The extended attribute that holds a [`Record`] or an [`UploadRecord`].
@@ -37,13 +38,8 @@ pub(crate) struct Content {
 
 impl Content {
     /// Identifies a file without reading it. The suffix tells clients that the ETag is not an MD5.
-    pub(crate) fn derived(file: &Attributes) -> Self {
-        let Attributes { ino, generation, size, mtime, ctime, .. } = file;
-        let version = format!(
-            "{} {generation} {size} {}.{} {}.{}",
-            ino.0, mtime.seconds, mtime.nanos, ctime.seconds, ctime.nanos
-        );
-        let etag = format!("{}-1", md5_hex(version.as_bytes()));
+    pub(crate) fn derived(file: &Version) -> Self {
+        let etag = format!("{:032x}-1", file.hash());
         Self { etag, is_derived: true, ..Self::default() }
     }
 
@@ -108,12 +104,12 @@ impl Record {
 
     /// The parts of the record that still hold for `file`.
     ///
-    /// The headers hold until the file is written. The content holds only until the inode changes in
-    /// any way, because a program can restore the mtime after a write.
-    pub(crate) fn apply_to(self, file: &Attributes) -> (StoredHeaders, Content) {
+    /// The headers hold until the file is written. The content holds only until its mtime is set,
+    /// because a program can restore that after a write.
+    pub(crate) fn apply_to(self, file: &Version) -> (StoredHeaders, Content) {
         if (self.size, self.mtime) != (file.size, (file.mtime.seconds, file.mtime.nanos)) {
             (StoredHeaders::default(), Content::derived(file))
-        } else if file.ctime == file.mtime {
+        } else if file.is_as_written() {
             (self.headers, self.content)
         } else {
             (self.headers, Content::derived(file))

@@ -98,6 +98,13 @@ impl Handle {
         Ok(self.fs.getattr(self.ino()).await?.attributes)
     }
 
+    /// The attributes as they are now, and a stamp that changes with the data, the mtime and the
+    /// attributes in `user.`. It equals the ctime until the names or the permissions change.
+    pub async fn stamped_attributes(&self) -> Result<(Attributes, world::Wall), Error> {
+        let found = self.fs.statx(self.ino()).await?;
+        Ok((found.entry.attributes, found.data_stamp))
+    }
+
     /// Opens an entry of this directory, without following a symbolic link.
     #[world::internal::compile_once]
     pub async fn child(&self, name: &[u8]) -> Result<Option<Self>, Error> {

@@ -51,7 +51,10 @@ impl Changes<'_> {
                 inode.atime = set.atime.map_or(inode.atime, time);
                 let resized = set.size.map(|_| now);
                 inode.mtime = set.mtime.map(time).or(resized).unwrap_or(inode.mtime);
-                inode.ctime = now;
+                match (set.mtime, set.size) {
+                    (None, None) => inode.touch_attributes(now),
+                    _ => inode.set_ctime(now, now),
+                }
                 if let Some(size) = set.size {
                     tx.resize(ino, size)?;
                 }

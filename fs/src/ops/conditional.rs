@@ -121,11 +121,11 @@ impl Changes<'_> {
             };
             is_moved = is_within(tx, top, from)?;
             if is_moved && source != target {
-                let ctime = tx.live(moved.ino)?.ctime;
+                let (ctime, stamp) = tx.live(moved.ino).map(|it| (it.ctime, it.data_stamp()))?;
                 link_over(tx, moved.ino, target, &mut written_back)?;
                 tx.order_data_before_name(moved.ino, &mut written_back)?;
                 tx.unlink(from, old_name)?;
-                tx.inode_mut(moved.ino)?.ctime = ctime;
+                tx.inode_mut(moved.ino)?.set_ctime(ctime, stamp);
             }
             Ok(())
         };
@@ -145,7 +145,7 @@ fn link_over(
     }
     tx.link(ino, parent, name, written_back)?;
     let inode = tx.inode_mut(ino)?;
-    inode.ctime = inode.mtime;
+    inode.set_ctime(inode.mtime, inode.mtime);
     Ok(())
 }
 

@@ -187,7 +187,7 @@ impl Tx<'_> {
         self.update_directory_times(parent)?;
         self.add_link(ino)?;
         let now = self.now();
-        self.inode_mut(ino)?.ctime = now;
+        self.inode_mut(ino)?.touch_attributes(now);
         Ok(())
     }
 

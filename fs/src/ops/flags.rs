@@ -34,7 +34,8 @@ impl Fs {
             .run_reading(Access::Operation, |tx| {
                 let entry = tx.entry(ino, self.ctx.valid_until())?;
                 let inode = tx.inode(ino)?;
-                Ok(Statx { entry, btime: wall(inode.btime), flags: inode.flags() })
+                let (btime, data_stamp) = (wall(inode.btime), wall(inode.data_stamp()));
+                Ok(Statx { entry, btime, flags: inode.flags(), data_stamp })
             })
             .await
     }
@@ -65,7 +66,7 @@ impl Fs {
                 let now = tx.now();
                 let inode = tx.inode_mut(ino)?;
                 inode.set_flags(flags);
-                inode.ctime = now;
+                inode.touch_attributes(now);
                 tx.entry(ino, self.ctx.valid_until())
             })
             .await

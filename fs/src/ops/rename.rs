@@ -201,7 +201,7 @@ impl Tx<'_> {
     fn update_moved(&mut self, child: Child, from: InodeNo, to: InodeNo) -> Result<(), Stop> {
         let now = self.now();
         let inode = self.inode_mut(child.0)?;
-        inode.ctime = now;
+        inode.touch_attributes(now);
         if child.1 == FileType::Directory && from != to {
             inode.parent = to;
             let parent_inode = self.inode_mut(from)?;

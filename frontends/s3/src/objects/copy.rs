@@ -41,7 +41,7 @@ fn read(source: &Object, bytes: Range<u64>) -> Result<Reader> {
     if bytes.end - bytes.start > MAX_PUT_BYTES {
         return Err(too_large());
     }
-    Ok(Reader::new(&source.node, bytes))
+    Ok(Reader::new(source, bytes))
 }
 
 pub(super) async fn copy_object(

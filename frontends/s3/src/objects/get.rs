@@ -124,7 +124,7 @@ pub(super) async fn get_object(
     let (selection, body) = retry(|| async move {
         let selection = selector.select(context).await?;
         let Selection { object, bytes, .. } = &selection;
-        let mut reader = Reader::new(&object.node, bytes.clone());
+        let mut reader = Reader::new(object, bytes.clone());
         let age =
             context.world.clock.wall().seconds.saturating_sub(object.node.attributes.ctime.seconds);
         if object.content.is_derived
@@ -177,7 +177,7 @@ pub(super) async fn head_object(
     let Selection { mut object, content_range, mut headers, .. } =
         retry(|| selector.select(&context)).await?;
     if object.content.is_derived && object.size() < objects.options.hash_limit {
-        match Reader::new(&object.node, 0..object.size()).md5().await {
+        match objects.hashes.md5(&object).await {
             Ok(md5) => object.headers.add_md5(md5),
             // A later request sees the next version.
             Err(Error::Raced) => {}

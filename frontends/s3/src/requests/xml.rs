@@ -23,8 +23,9 @@ pub(crate) fn simplify(body: &[u8], elements: &str) -> Result<String> {
     reader.config_mut().expand_empty_elements = true;
     let known = |name: &[u8]| {
         let found = elements.split_whitespace().find(|it| it.as_bytes() == name);
-        found.ok_or_else(|| {
-            malformed(format_args!("the element {} is unknown", name.escape_ascii()))
+        found.ok_or_else(|| match name {
+            b"Tags" => reply(Code::NotImplemented, "The gateway does not support tags."),
+            _ => malformed(format_args!("the element {} is unknown", name.escape_ascii())),
         })
     };
     let mut output = String::new();

@@ -100,7 +100,7 @@ impl Completion {
         let _ = accept.send(());
         let mut digests = Digests::without_md5(algorithm.filter(|_| !is_composite));
         for part in &parts {
-            file.append(&mut Reader::new(&part.node, 0..part.size()), &mut digests).await?;
+            file.append(&mut Reader::new(part, 0..part.size()), &mut digests).await?;
         }
         let checksum = digests.finish().1.or_else(|| composite_checksum(algorithm?, &parts));
         if let Some(expected) = &self.checksum {

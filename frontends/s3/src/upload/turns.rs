@@ -1,4 +1,4 @@
-//! Makes a repeated completion wait for the one that this gateway is still running.
+//! Makes repeated work, such as the completion of an upload, wait for the attempt that still runs.
 
 use std::{
     collections::BTreeMap,
@@ -11,7 +11,7 @@ use tokio::sync::Mutex;
 pub(crate) struct Turns(parking_lot::Mutex<BTreeMap<String, Weak<Mutex<()>>>>);
 
 impl Turns {
-    /// The mutex that a completion of the upload `id` holds.
+    /// The mutex that the work on `id` holds.
     pub(crate) fn of(&self, id: &str) -> Arc<Mutex<()>> {
         let mut turns = self.0.lock();
         turns.retain(|_, turn| turn.strong_count() > 0);

@@ -3,10 +3,10 @@
 
 use std::ops::{Deref, DerefMut};
 
-use super::{BODY, FIRST_CLASS, FLAG_SHORT_TARGET, FLAGS, Inode, InodeFlags};
+use super::{BODY, FIRST_CLASS, FLAG_SHORT_TARGET, FLAGS, FileType, Inode, InodeFlags, Timestamp};
 use crate::layout::{
     Damaged,
-    bytes::{get_u32, get_u64, put_u32, put_u64},
+    bytes::{get_i64, get_u32, get_u64, put_i64, put_u32, put_u64},
     geometry::{Extent, ExtentKind, INODE_BYTES},
     xattrs::overflow,
 };
@@ -15,6 +15,10 @@ use crate::layout::{
 const EXTENSION: std::ops::Range<usize> = FIRST_CLASS + 1..BODY;
 const ALLOCATION: usize = 140;
 const XATTR_OVERFLOW: usize = 144;
+/// The nanoseconds by which the ctime is ahead of [`InodeBlock::data_stamp`].
+const CTIME_LEAD: usize = 152;
+
+const NANOS_PER_SECOND: i128 = 1_000_000_000;
 
 /// Set on an `O_TMPFILE` file until its first link.
 const FLAG_LINKABLE: u32 = 2;
@@ -67,6 +71,31 @@ impl InodeBlock {
         put_u32(&mut self.extension, ALLOCATION - EXTENSION.start, word);
     }
 
+    /// Changes whenever the ctime does, except by [`Self::touch_attributes`]. Unlike the mtime, no
+    /// program can set it back.
+    pub(crate) fn data_stamp(&self) -> Timestamp {
+        let lead = get_i64(&self.extension, CTIME_LEAD - EXTENSION.start);
+        let stamp = nanos(self.ctime) - i128::from(lead);
+        Timestamp {
+            seconds: stamp.div_euclid(NANOS_PER_SECOND) as i64,
+            nanos: stamp.rem_euclid(NANOS_PER_SECOND) as u32,
+        }
+    }
+
+    /// Sets the ctime, and the data stamp of a regular file.
+    pub(crate) fn set_ctime(&mut self, ctime: Timestamp, data_stamp: Timestamp) {
+        self.ctime = ctime;
+        if self.file_type() == Some(FileType::Regular) {
+            let lead = i64::try_from(nanos(ctime) - nanos(data_stamp)).unwrap_or(0);
+            put_i64(&mut self.extension, CTIME_LEAD - EXTENSION.start, lead);
+        }
+    }
+
+    /// Sets the ctime for a change of the names or the permissions, which leaves the data as it is.
+    pub(crate) fn touch_attributes(&mut self, now: Timestamp) {
+        self.set_ctime(now, self.data_stamp());
+    }
+
     /// The extents that hold extended attributes.
     pub fn xattr_extents(&self) -> impl Iterator<Item = Extent> + use<> {
         self.base.xattrs.into_iter().chain(self.xattr_overflow)
@@ -110,6 +139,10 @@ impl InodeBlock {
         }
         Ok(Some(inode))
     }
+}
+
+fn nanos(time: Timestamp) -> i128 {
+    i128::from(time.seconds) * NANOS_PER_SECOND + i128::from(time.nanos)
 }
 
 impl From<Inode> for InodeBlock {

@@ -90,7 +90,12 @@ impl Tx<'_> {
     ) -> Result<(), Stop> {
         self.prepare_change()?;
         let now = self.now();
-        self.inode_mut(ino)?.ctime = now;
+        let inode = self.inode_mut(ino)?;
+        // These describe the data, as the ETag of an S3 object does.
+        match name.starts_with(b"user.") {
+            true => inode.set_ctime(now, now),
+            false => inode.touch_attributes(now),
+        }
         let mut first = self.first_page(ino)?;
         let mut changed = first.remove(name).is_some();
         let mut overflows = None;

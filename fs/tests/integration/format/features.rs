@@ -189,7 +189,7 @@ async fn unknown_inode_bytes_are_preserved() {
     let m = volume.mount().await;
     let ino = m.file(ROOT, "f", b"x").await;
     m.fs.close().await.unwrap();
-    let unknown = || [111, 137, 138, 139].into_iter().chain(152..160);
+    let unknown = || [111, 137, 138, 139].into_iter();
     let mut block = read_raw(&volume, ino.address(), 512).await;
     unknown().for_each(|at| block[at] = at as u8);
     write_raw(&volume, ino.address(), &block).await;

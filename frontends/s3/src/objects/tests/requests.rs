@@ -27,6 +27,8 @@ async fn unknown_parameter_or_header_changes_nothing() {
     ] {
         s3.send(line, &[(header, "1")], "new").await.fails(501, "NotImplemented");
     }
+    let tags = "<CreateBucketConfiguration><Tags><Tag/></Tags></CreateBucketConfiguration>";
+    s3.put("/tagged", tags).await.fails(501, "NotImplemented");
     assert_eq!(s3.get("/data/x?x-id=GetObject&nocache=7&legal-hold=1").await.ok().text(), "old");
     assert_eq!(volume.names("/").await, ["data", "empty"]);
 }

@@ -182,6 +182,48 @@ async fn get_never_mixes_two_versions() {
 
 #[virtual_time]
 #[test]
+async fn names_and_permissions_change_no_version() {
+    let (volume, s3) = Volume::new().await;
+    let (data, mount) = (pattern(2 * MIB), &volume.mount);
+    s3.put("/data/uploaded", data.clone()).await.ok();
+    volume.write("/data/written", &data).await;
+    let dir = volume.ino("/data").await;
+    for name in ["uploaded", "written"] {
+        let (path, name) = (format!("/data/{name}"), name.as_bytes());
+        let ino = volume.ino(&path).await;
+        let etag = s3.get(&path).await.ok().header("etag").to_owned();
+        for step in 0..4 {
+            // A file that has just changed is read in advance.
+            volume.world.clock.sleep(std::time::Duration::from_secs(100)).await;
+            let started =
+                s3.call(&format!("GET {path}"), &[("if-match", &etag)], Body::empty()).await;
+            let owner = SetAttributes { uid: Some(7), ..Default::default() };
+            match step {
+                0 => volume.chmod(&path, 0o664).await,
+                1 => drop(mount.setattr(ino, owner).await.unwrap()),
+                2 => drop(mount.link(ino, dir, b"other").await.unwrap()),
+                _ => {
+                    mount.unlink(dir, name).await.unwrap();
+                    mount.rename(dir, b"other", dir, name, fs::RenameMode::Replace).await.unwrap();
+                }
+            }
+            assert!(Reply::of(started).await.ok().body == data, "{path} {step}");
+            assert_eq!(s3.get(&path).await.ok().header("etag"), etag, "{path} {step}");
+        }
+
+        let mtime = Some(SetTime::At(mount.getattr(ino).await.unwrap().attributes.mtime));
+        volume.world.clock.sleep(std::time::Duration::from_secs(100)).await;
+        let started = s3.call(&format!("GET {path}"), &[], Body::empty()).await;
+        mount.write(ino, MIB as u64, Bytes::from("other")).await.unwrap();
+        mount.setattr(ino, SetAttributes { mtime, ..Default::default() }).await.unwrap();
+        volume.chmod(&path, 0o644).await;
+        assert!(!Reply::of(started).await.is_whole);
+        assert_ne!(s3.get(&path).await.ok().header("etag"), etag);
+    }
+}
+
+#[virtual_time]
+#[test]
 async fn get_survives_appends_but_no_rewrite_that_also_grows() {
     let (volume, s3) = Volume::new().await;
     let ino = volume.write("/data/log", &pattern(3 * MIB)).await;
@@ -212,6 +254,53 @@ async fn sync_tools_notice_a_change_through_a_mount() {
     s3.send("GET /data/x", &[("if-modified-since", "Sat, 29 Oct 1994 19:43:31 GMT")], "")
         .await
         .ok();
+    let own = s3.get("/data/x").await.ok().header("last-modified").to_owned();
+    assert_eq!(s3.send("GET /data/x", &[("if-modified-since", &own)], "").await.status, 304);
+}
+
+#[virtual_time]
+#[test]
+async fn added_md5_is_not_stored_with_other_data() {
+    let (volume, s3) = Volume::new().await;
+    volume.write("/data/x", b"hello").await;
+    let head = s3.send("HEAD /data/x", &[], "").await.ok();
+    let metadata = |reply: &Reply| -> Vec<String> {
+        let names = reply.headers.keys().map(ToString::to_string);
+        names.filter(|name| name.starts_with("x-amz-meta-")).collect()
+    };
+    let names = metadata(&head);
+    let returned: Vec<_> = names.iter().map(|name| (name.as_str(), head.header(name))).collect();
+    s3.send("PUT /data/put", &returned, "other").await.ok();
+    let copy = [("x-amz-copy-source", "/data/put"), ("x-amz-metadata-directive", "REPLACE")];
+    s3.send("PUT /data/copy", &[&returned[..], &copy].concat(), "").await.ok();
+    for key in ["put", "copy"] {
+        assert_eq!(metadata(&s3.get(&format!("/data/{key}")).await.ok()), [""; 0]);
+    }
+
+    let own = [("x-amz-meta-md5chksum", "own"), ("x-amz-meta-s3cmd-attrs", "uid:0/md5:own")];
+    let added = ("x-amz-meta-plumeria-md5", head.header("x-amz-meta-plumeria-md5"));
+    s3.send("PUT /data/own", &[added, own[0], own[1]], "other").await.ok();
+    let got = s3.get("/data/own").await.ok();
+    assert_eq!(own.map(|(name, _)| (name, got.header(name))), own);
+}
+
+#[virtual_time]
+#[test]
+async fn each_version_is_hashed_once() {
+    let (volume, s3) = Volume::new().await;
+    let ino = volume.write("/data/x", &pattern(2 * MIB)).await;
+    let head = async || {
+        s3.send("HEAD /data/x", &[], "").await.ok().header("x-amz-meta-md5chksum").to_owned()
+    };
+    let first = head().await;
+    let operations = || s3.objects.fs().stats().operations;
+    let (after_first, second) = (operations(), head().await);
+    let cached = operations() - after_first;
+    assert_eq!(second, first);
+    volume.mount.write(ino, 0, Bytes::from("other")).await.unwrap();
+    let before = operations();
+    assert_ne!(head().await, first);
+    assert!(operations() - before >= cached + 2, "two chunks are read only for a new version");
 }
 
 #[virtual_time]
