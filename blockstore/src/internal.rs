@@ -8,8 +8,11 @@ pub use crate::map::api::{MapReply, MapRequest};
 use crate::{
     changes::{ChangedRange, ListError},
     client::Client,
+    disk::Fence,
+    ids::Volume,
     protocol::identity::MapStatus,
     server::Server,
+    snapshot::Catalog,
 };
 
 /// For how long `server` has been waiting for a small sync of its disk.
@@ -23,6 +26,12 @@ pub fn disk_stall(server: &Server) -> Duration {
 #[must_use]
 pub const fn last_loss(status: &MapStatus) -> u64 {
     status.last_loss
+}
+
+/// The session that has last reverted `volume`, or zero.
+#[must_use]
+pub fn last_revert(catalog: &Catalog, volume: Volume) -> Fence {
+    catalog.last_revert(volume)
 }
 
 /// The ascending ranges of blocks that the view of `client` stores in the chunk with this number. They

@@ -130,6 +130,11 @@ impl Catalog {
         self.volumes.get(&volume).map_or(&[], |history| history.by_kind().0)
     }
 
+    /// See [`crate::internal::last_revert`].
+    pub(crate) fn last_revert(&self, volume: Volume) -> Fence {
+        self.volumes.get(&volume).map_or_else(Fence::default, |history| history.reverted_by)
+    }
+
     /// The complete snapshot with this name.
     #[must_use]
     pub fn find(&self, volume: Volume, name: &str) -> Option<&Snapshot> {

@@ -2,6 +2,7 @@
 
 mod export;
 mod lifecycle;
+mod replacement;
 
 use std::{path::Path, time::Duration};
 

@@ -5,6 +5,7 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
+use async_trait::async_trait;
 use blockstore::{Durability, Error, Offset, PAGE, SECTOR, VirtualDisk, internal::Credit};
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
@@ -29,6 +30,13 @@ pub enum Access {
     ReadWrite,
 }
 
+/// The content that a device had when it was opened.
+#[async_trait]
+pub trait Content: Send + Sync {
+    /// Whether a read that has ended before this call may have returned other content.
+    async fn is_replaced(&self) -> Result<bool, Error>;
+}
+
 /// A volume as NBD clients see it.
 pub struct Device {
     pub(crate) world: World,
@@ -37,8 +45,8 @@ pub struct Device {
     pub(crate) access: Access,
     /// Without this, clients cannot ask for holes.
     pub(crate) allocation: Option<Allocation>,
-    /// A page that changes before the disk's content is replaced, and what it must hold.
-    sentinel: Option<(Offset, Bytes)>,
+    /// Set if the disk's content can be replaced meanwhile.
+    pub(crate) content: Option<Box<dyn Content>>,
     disk: Arc<dyn VirtualDisk>,
     credit: Mutex<Credit>,
     /// Held shared by changes. Held exclusively to change part of a sector, and to renew the grant.
@@ -63,7 +71,7 @@ impl Device {
             size,
             access,
             allocation: None,
-            sentinel: None,
+            content: None,
             disk,
             credit: Mutex::default(),
             changes: RwLock::new(()),
@@ -91,30 +99,17 @@ impl Device {
         }
         let (start, end) = covering(offset, length, SECTOR);
         let bytes = self.disk.read(Offset(start), end - start).await?;
-        self.check_sentinel().await?;
+        self.check_content().await?;
         Ok(bytes.slice((offset - start) as usize..(offset - start + length) as usize))
     }
 
-    /// See [`crate::internal::fail_after_change_of`].
-    pub(crate) async fn watch(&mut self, page: Offset) -> Result<(), Error> {
-        self.sentinel = Some((page, self.read_sentinel(page).await?));
-        Ok(())
-    }
-
     /// Fails if what was read before this call may be of other content.
-    pub(crate) async fn check_sentinel(&self) -> Result<(), Error> {
-        match &self.sentinel {
-            Some((page, content)) if self.read_sentinel(*page).await? != content => {
+    pub(crate) async fn check_content(&self) -> Result<(), Error> {
+        match &self.content {
+            Some(content) if content.is_replaced().await? => {
                 Err(Error::Invalid("the volume's content was replaced: start the export again"))
             }
             _ => Ok(()),
-        }
-    }
-
-    async fn read_sentinel(&self, page: Offset) -> Result<Bytes, Error> {
-        match self.disk.read(page, PAGE).await {
-            Err(Error::Damaged { .. }) => Ok(Bytes::new()),
-            read => read,
         }
     }
 

@@ -31,10 +31,10 @@ pub use server::serve;
 pub mod internal {
     use std::sync::Arc;
 
-    use blockstore::{Error, Offset, client::Client};
+    use blockstore::client::Client;
 
-    pub use crate::allocation::OtherWriter;
     use crate::{Device, allocation::Allocation};
+    pub use crate::{allocation::OtherWriter, device::Content};
 
     /// Makes `device` report its holes. `blocks` is a client of the view that the device serves.
     #[must_use]
@@ -43,11 +43,10 @@ pub mod internal {
         device
     }
 
-    /// Makes all reads of `device` fail once `page` has changed, at the cost of one more request each.
-    ///
-    /// # Errors
-    /// If the disk fails.
-    pub async fn fail_after_change_of(page: Offset, device: &mut Device) -> Result<(), Error> {
-        device.watch(page).await
+    /// Makes all reads of `device` fail once `content` is replaced. Each read asks it.
+    #[must_use]
+    pub fn fail_after_replacement(mut device: Device, content: Box<dyn Content>) -> Device {
+        device.content = Some(content);
+        device
     }
 }

@@ -146,7 +146,7 @@ impl Server<'_> {
             let allocation = device.allocation.as_ref().filter(|_| extensions.block_status);
             let (allocation, range) = (allocation.ok_or(Errno::Invalid)?, offset..offset + length);
             let extents = allocation.extents(range, request.max_extents()).await;
-            device.check_sentinel().await.map_err(failed)?;
+            device.check_content().await.map_err(failed)?;
             return Ok(encode_extents(&extents.map_err(failed)?));
         }
         let run = async {

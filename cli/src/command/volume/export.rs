@@ -13,11 +13,10 @@ use client::{
     failure::{Failure, Kind, OrFail as _, Outcome},
     remote::Remote,
 };
-use fs::layout::geometry::RESTORE_RECORD;
 use lockservice::Locks as _;
 use nbd::{
     Access, Device,
-    internal::{OtherWriter, fail_after_change_of, report_holes},
+    internal::{OtherWriter, fail_after_replacement, report_holes},
 };
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use runtime::{
@@ -31,6 +30,7 @@ use runtime::{
 use rustix::{fs::Mode, process::umask};
 use world::{Address, Listener, World};
 
+use super::replacement::Watch;
 use crate::{
     args::volume::Export,
     output::{self, Output},
@@ -62,10 +62,7 @@ pub(super) async fn run(
         return export.serve(&export.open(snapshot.handle, None).await?, None).await;
     }
     if request.read_only {
-        // No lock keeps a restore out, and a client must not get a mix of two backups.
-        let mut device = export.open(volume.handle, None).await?;
-        let watched = fail_after_change_of(RESTORE_RECORD, &mut device).await;
-        watched.or_fail(Kind::Unreachable, || "cannot read the volume".into())?;
+        let device = export.open(volume.handle, None).await?;
         connector.require_not_restoring().await?;
         return export.serve(&device, None).await;
     }
@@ -121,10 +118,14 @@ impl Exporter<'_> {
             Some(lock) => (pause_for_snapshots(world, lock, disk), Access::ReadWrite),
             None => (disk, Access::ReadOnly),
         };
-        let device = Device::new(world, disk, (&volume.name, self.size), access);
-        let is_shared = lock.is_none() && view == volume.handle;
-        let writer = if is_shared { OtherWriter::Possible } else { OtherWriter::Excluded };
-        Ok(report_holes(device, blocks, writer))
+        let device = Device::new(world, Arc::clone(&disk), (&volume.name, self.size), access);
+        if lock.is_some() || view != volume.handle {
+            return Ok(report_holes(device, blocks, OtherWriter::Excluded));
+        }
+        let watch = Watch::start(world, &services.map, disk, view).await;
+        let watch = watch.or_fail(Kind::Unreachable, || "cannot read the volume".into())?;
+        let device = fail_after_replacement(device, Box::new(watch));
+        Ok(report_holes(device, blocks, OtherWriter::Possible))
     }
 
     /// Serves clients until a signal arrives or `lock` expires.

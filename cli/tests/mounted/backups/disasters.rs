@@ -2,8 +2,7 @@
 
 use super::{check, started};
 
-/// Defines `up DIR MOUNTPOINT`, `holds CLUSTER VOLUME DIR`, `backup ARGS...`, which prints the ID, and
-/// `rot FILES...`, which alters the text `ROTTEN` wherever it is.
+/// Defines `up DIR MOUNTPOINT`, `holds CLUSTER VOLUME DIR`, and `backup ARGS...`, which prints the ID.
 const HELPERS: &str = r#"
 trap 'set +e; trap - ERR; { $P umount mnt2 --force; $P stop standby --force; } 2>/dev/null; true' EXIT
 mkdir other view
@@ -14,14 +13,6 @@ holds() {
     $P umount view; return $code
 }
 backup() { $P backup create --json "$@" | field id; }
-rot() {
-    python3 -c 'import sys
-for path in sys.argv[1:]:
-    with open(path, "r+b") as file:
-        data, at = file.read(64 << 20), -1
-        while (at := data.find(b"ROTTEN", at + 1)) >= 0:
-            file.seek(at); file.write(b"X")' "$@"
-}
 set -E
 "#;
 
@@ -51,7 +42,7 @@ fn drill_of_damage_failover_and_the_way_back() {
         $P stop data; $P stop standby; up data mnt; up standby other; $P stop data; $P stop standby
         rot {data,standby}/block-*/extents/*
         up data mnt; fails 1 'Input/output error' cat mnt/large
-        fails 4 'cannot read snapshot' $P backup create data repo --full
+        $P backup init second; fails 4 '^  /large$' $P backup create data second
         [ $($P backup create data repo --json | field incremental) = True ]; $P stop data
         $P backup restore repo data --volume main --overwrite
         up data mnt; diff -r expected mnt
@@ -101,7 +92,9 @@ fn standby_refuses_older_unrelated_and_diverged_backups() {
 
         $P volume create data empty; $P mount data mnt2 --volume empty --detach; $P umount mnt2
         empty=$(backup data repo --volume empty)
-        fails 1 'not known to be related' $P backup restore repo data --volume copy --source-volume empty --overwrite
+        fails 1 'not known to be related' $P backup restore repo data --volume copy --source-volume empty
+        $P backup restore repo data --volume copy --source-volume empty --overwrite 2>warned | grep "restore-$tuesday keeps"
+        grep 'not known to be related' warned
 
         up standby other; $P backup restore repo standby --volume copy --source-volume main
         $P stop data; rm -r data; mv image data; up data mnt
@@ -174,6 +167,20 @@ fn restore_outlasts_a_killed_export_and_fails_a_reading_one() {
         nbdcopy 'nbd+unix:///?socket=reader' copy && $P backup restore repo data --volume disk --overwrite &&
             fails 1 'Input/output' nbdcopy 'nbd+unix:///?socket=reader' copy && code=0 || code=1
         kill $reader; exit $code"#);
+}
+
+#[test]
+fn reading_export_outlasts_a_snapshot_but_no_revert() {
+    run(r#"$P volume create data disk --size 1MiB; $P snapshot create data one --volume disk
+        for name in two three; do
+            $P volume export data disk --listen unix:reader --read-only >/dev/null 2>&1 & reader=$!
+            trap 'kill $reader' ERR
+            until nbdinfo --size "nbd+unix:///?socket=reader" 2>/dev/null; do kill -0 $reader; sleep 0.05; done
+            $P snapshot create data $name --volume disk; nbdcopy 'nbd+unix:///?socket=reader' copy
+            $P snapshot revert data one --volume disk
+            fails 1 'Input/output' nbdcopy 'nbd+unix:///?socket=reader' copy
+            kill $reader; wait $reader
+        done"#);
 }
 
 #[test]
