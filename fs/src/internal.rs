@@ -12,6 +12,7 @@ pub use crate::{
     layout::restore_evidence::RestoreEvidence,
     ops::{
         Changes, SETGID, SETUID, STICKY,
+        acl::acl_of_mode,
         lookup::{add_reference, cache_limit, expecting},
         sync::is_saved,
         xattr::is_supported_xattr,

@@ -113,6 +113,15 @@ impl Acl {
     }
 }
 
+/// The value of an ACL attribute that is equivalent to `mode`.
+#[must_use]
+pub fn acl_of_mode(mode: u32) -> Vec<u8> {
+    let entry = |tag| Entry { tag, permissions: 0, id: u32::MAX };
+    let mut acl = Acl([USER_OBJ, GROUP_OBJ, OTHER].map(entry).into());
+    acl.set_mode(mode);
+    acl.encode()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -128,6 +128,10 @@ fn claim_has_the_names_and_the_group_from_kubernetes() {
         assert_eq!(driver.sh(&format!("stat -c %a:%g pods/{target}")), expected);
     }
     assert_eq!(driver.stats(&id, "one").unwrap().usage[1].used, 1);
+    driver.sh(
+        "cd pods/one; as() { setpriv --reuid $1 --regid $1 --groups 50 sh -ec \"umask 022; $2\"; }
+        as 1001 'mkdir dir; echo one >dir/file'; as 1002 'echo two >>dir/file; touch dir/other'",
+    );
     driver.unpublish(&id, "one").unwrap();
     driver.unpublish("main:/static", "two").unwrap();
 

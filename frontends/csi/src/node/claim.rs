@@ -2,8 +2,12 @@
 
 use std::{os::fd::OwnedFd, path::Path};
 
+use fs::{internal::acl_of_mode, permissions::DEFAULT_ACL};
 use rustix::{
-    fs::{AtFlags, CWD, Gid, Mode, chmodat, chownat, fstat, readlinkat, statat},
+    fs::{
+        AtFlags, CWD, Gid, Mode, OFlags, XattrFlags, chmodat, chownat, fgetxattr, fsetxattr, fstat,
+        openat, readlinkat, statat,
+    },
     io::Errno,
 };
 
@@ -15,6 +19,8 @@ use crate::{
 
 /// The group may read, write and search, and new files inherit it.
 const SHARED_WITH_GROUP: u32 = 0o2070;
+/// The default ACL, which acts as the umask 002.
+const NEW_FILES: u32 = 0o775;
 
 /// The settings of a provisioned claim, or `None` for a static volume.
 pub(super) fn settings(mountpoint: &Path, handle: &Handle) -> Result<Option<Settings>, Errno> {
@@ -41,7 +47,14 @@ pub(super) fn share_with(mountpoint: &Path, handle: &Handle, group: u32) -> Resu
         let mode = Mode::from_raw_mode(own.st_mode | SHARED_WITH_GROUP);
         chmodat(&directory, ".", mode, AtFlags::empty())?;
     }
-    Ok(())
+    let top = openat(&directory, ".", OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
+    match fgetxattr(&top, DEFAULT_ACL, &mut [0_u8; 0]) {
+        Err(Errno::NODATA) => {
+            fsetxattr(&top, DEFAULT_ACL, &acl_of_mode(NEW_FILES), XattrFlags::empty())
+        }
+        // The user has chosen one.
+        found => found.map(drop),
+    }
 }
 
 /// Whether the bind mount on `target` shows another directory than `directory`, or a removed one.
