@@ -146,7 +146,7 @@ async fn dispatch(world: World, arguments: Arguments, output: Output) -> Outcome
             command::mount::run(&world, &mount, exposed, timeout, output).await
         }
         Command::Reload(reload) => command::reload::run(&world, &reload, timeout, output).await,
-        Command::MountSupervisor => mountd::reload::supervise(&world).await,
+        Command::MountSupervisor => mount_service::reload::supervise(&world).await,
         Command::Umount(umount) => command::umount::run(&world, &umount, timeout, output).await,
         Command::UmountCall(call) => command::umount::call(&call),
         Command::Sync(sync) => command::sync::run(&sync, timeout, output),

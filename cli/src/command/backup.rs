@@ -13,7 +13,7 @@ mod verify;
 use std::time::Duration;
 
 use backup::{Backup, Initialized, Repository, internal};
-use backups::{cluster_of, failure};
+use backup_service::{cluster_of, failure};
 use client::{failure::Outcome, format_time};
 use serde_json::json;
 use world::World;

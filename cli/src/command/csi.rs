@@ -16,7 +16,7 @@ use client::{
 use csi::{Driver, node::Settings};
 use metrics::{Snapshot, catalog};
 use monitor::Report;
-use mountd::options::MountOptions;
+use mount_service::options::MountOptions;
 use parking_lot::Mutex;
 use runtime::{
     internal::{Presence, launch},

@@ -10,7 +10,7 @@ use std::{
 
 use client::failure::{Failure, Kind, OrFail as _, Outcome};
 use monitor::HttpServer;
-use mountd::mountpoint;
+use mount_service::mountpoint;
 use runtime::{internal::child, parent};
 use server::{
     dev::{
@@ -119,7 +119,7 @@ fn s3_address(dev: &Dev) -> Outcome<Option<SocketAddr>> {
     if given.is_some_and(|address| address.port() != 0) {
         return Ok(given);
     }
-    let ports = (gateway::DEFAULT_PORT..gateway::DEFAULT_PORT + S3_PORTS).chain([0]);
+    let ports = (s3_service::DEFAULT_PORT..s3_service::DEFAULT_PORT + S3_PORTS).chain([0]);
     let defaults: Vec<SocketAddr> = ports.map(|port| (Ipv4Addr::LOCALHOST, port).into()).collect();
     let candidates = given.map_or(defaults, |address| vec![address]);
     let free = TcpListener::bind(candidates.as_slice()).and_then(|it| it.local_addr());

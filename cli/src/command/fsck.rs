@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use backups::internal::LossyRestore;
+use backup_service::internal::LossyRestore;
 use client::failure::{Failure, Kind, Outcome};
 use fs::{
     InodeNo,

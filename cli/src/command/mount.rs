@@ -11,7 +11,7 @@ use client::{
     config::Client,
     failure::{Failure, Kind, OrFail as _, Outcome},
 };
-use mountd::{Plan, mountpoint, options::MountOptions};
+use mount_service::{Plan, mountpoint, options::MountOptions};
 use runtime::{
     control,
     internal::{child, logs},
@@ -74,7 +74,7 @@ pub(crate) async fn run(
                 output.line(&format!("mounted on {}; Ctrl-C unmounts", plan.mountpoint.display()));
             }
         };
-        mountd::serve(world, &plan, timeout, on_ready).await
+        mount_service::serve(world, &plan, timeout, on_ready).await
     }
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use client::failure::Outcome;
-use mountd::reload::{self, Reloaded};
+use mount_service::reload::{self, Reloaded};
 use world::World;
 
 use crate::{args::Reload, output::Output};

@@ -5,8 +5,8 @@ mod key;
 use std::time::Duration;
 
 use client::{config::Client, failure::Outcome};
-use gateway::Settings;
 use runtime::reporting::Endpoints;
+use s3_service::Settings;
 use world::World;
 
 use crate::{
@@ -36,7 +36,7 @@ pub(crate) async fn run(
             output.json(&serde_json::json!({ "volume": client.volume(), "endpoint": url }));
         }
     };
-    gateway::run(world, &client, settings(serve), &endpoints, timeout, on_ready).await
+    s3_service::run(world, &client, settings(serve), &endpoints, timeout, on_ready).await
 }
 
 fn find_client(target: &ClusterVolume) -> Outcome<Client> {

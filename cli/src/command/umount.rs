@@ -12,7 +12,7 @@ use client::{
     mount_table::Origin,
 };
 use fuse::Mounted;
-use mountd::{
+use mount_service::{
     handover::last_write_back::{Report, Watch},
     mountpoint,
     superblock::Superblock,

@@ -14,9 +14,9 @@ use client::{
     failure::{Failure, Kind, Outcome},
     format_time,
 };
-use history::{ListedSnapshot, Restore, Restored, Subject};
 use indicatif::ProgressBar;
 use serde_json::{Value, json};
+use undelete_service::{ListedSnapshot, Restore, Restored, Subject};
 use world::World;
 
 use super::versions::suggest_schedule;

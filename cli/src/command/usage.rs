@@ -25,13 +25,13 @@ use fs::{
     internal::{TreeEntry, scan_tree},
     layout::inode::FileType,
 };
-use history::Node;
 use indicatif::ProgressBar;
 use runtime::{control, internal::canonicalize, session};
 use rustix::{
     fs::{Access, access},
     io::Errno,
 };
+use undelete_service::Node;
 use world::{Address, World};
 
 use self::{

@@ -12,10 +12,12 @@ use client::{
     format_time,
 };
 use fs::layout::inode::FileType;
-use history::{Deleted, History, ListedSnapshot, Missing, MissingTree, Node, Subject, Version};
 use indicatif::ProgressBar;
 use serde_json::{Value, json};
 use server::shell::quoted;
+use undelete_service::{
+    Deleted, History, ListedSnapshot, Missing, MissingTree, Node, Subject, Version,
+};
 
 use super::snapshot::suggested_schedule;
 use crate::{

@@ -4,7 +4,7 @@
 
 use client::failure::{Kind, OrFail as _, Outcome};
 use fuse::watchdog::{WatchOutcome, watch};
-use mountd::crash;
+use mount_service::crash;
 use world::World;
 
 use crate::args::Watchdog;

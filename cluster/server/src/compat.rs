@@ -3,10 +3,10 @@
 #[doc(hidden)]
 #[deprecated(note = "run `plumeria mount` instead")]
 pub mod mounts {
-    pub use mountd::{Plan, crash, options, reload, serve, superblock};
+    pub use mount_service::{Plan, crash, options, reload, serve, superblock};
 
     pub mod mountpoint {
-        pub use mountd::mountpoint::{
+        pub use mount_service::mountpoint::{
             add_placeholder, check, live_mount, plumeria_mount, remove_placeholder,
             unmount_exactly, warn_if_not_empty,
         };
@@ -36,18 +36,18 @@ pub mod process {
 #[doc(hidden)]
 #[deprecated(note = "run `plumeria backup` instead")]
 pub mod backups {
-    pub use backups::{check, cluster_of, create, failure, mount, restore, until_signal};
+    pub use backup_service::{check, cluster_of, create, failure, mount, restore, until_signal};
 }
 
 #[doc(hidden)]
 #[deprecated(note = "run `plumeria s3` instead")]
 pub mod gateway {
-    pub use gateway::{DEFAULT_PORT, Settings, keys, run};
+    pub use s3_service::{DEFAULT_PORT, Settings, keys, run};
 }
 
 #[doc(hidden)]
 #[deprecated(note = "only Plumeria's own commands need these")]
 pub mod session {
-    pub use backups::backup_source;
+    pub use backup_service::backup_source;
     pub use runtime::internal::{reader, snapshots, writer_lock};
 }

@@ -18,7 +18,7 @@ use client::{
     mount_table::Origin,
 };
 use job::worker::Worker;
-use mountd::{Plan, attachment::Attachment, mounted::Mounted, options::MountOptions};
+use mount_service::{Plan, attachment::Attachment, mounted::Mounted, options::MountOptions};
 use runtime::{parent, signals::Shutdown};
 use world::World;
 

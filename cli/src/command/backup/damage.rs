@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use backup::internal::Losses;
-use backups::internal::LossyRestore;
+use backup_service::internal::LossyRestore;
 use client::failure::{Failure, Kind, Outcome};
 use runtime::internal::snapshots::Target;
 use serde_json::{Value, json};

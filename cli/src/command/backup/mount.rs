@@ -7,9 +7,9 @@ use std::{
 };
 
 use backup::{Backup, Listing};
-use backups::{failure, mount};
+use backup_service::{failure, mount};
 use client::failure::{Failure, Outcome};
-use mountd::{mountpoint, options::MountOptions};
+use mount_service::{mountpoint, options::MountOptions};
 use runtime::{
     internal::{child, logs},
     parent,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use backup::{Backup, PruneRequest, Pruned, Repository, internal};
-use backups::{
+use backup_service::{
     failure,
     internal::{Chore, Found},
     until_signal,

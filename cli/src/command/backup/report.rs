@@ -3,7 +3,7 @@
 use std::{path::Path, time::Duration};
 
 use backup::Repository;
-use backups::internal::{Chore, Found, Known, Recorder};
+use backup_service::internal::{Chore, Found, Known, Recorder};
 use client::{config::Client, failure::Outcome};
 use runtime::internal::snapshots::Target;
 use world::World;

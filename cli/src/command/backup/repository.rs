@@ -6,7 +6,7 @@ use backup::{
     Backup, Listing, Place, Repository, Summary,
     internal::{self, Newest},
 };
-use backups::{cluster_of, failure};
+use backup_service::{cluster_of, failure};
 use client::{
     failure::{Failure, Outcome},
     format_time,

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
 use backup::{Backup, Created, Listing, Meter, Repository, internal};
-use backups::{
+use backup_service::{
     failure,
     internal::{Chore, Recorder, losses_in},
     restore::Restored,
@@ -49,7 +49,7 @@ pub(super) async fn create(
     if is_inside(&client, &request.repository.key_file) {
         tracing::warn!("the key file is inside the volume: nothing can be restored without a copy");
     }
-    let mut options = backups::create::Options::default();
+    let mut options = backup_service::create::Options::default();
     options.snapshot = request.snapshot.clone();
     options.is_full = request.full;
     options.max_age = request.max_age;
@@ -59,7 +59,7 @@ pub(super) async fn create(
         Err(failure) => {
             let record = async {
                 let target = Target::open(world, client, timeout).await?;
-                backups::create::record_unopened(&target, &place, &options).await
+                backup_service::create::record_unopened(&target, &place, &options).await
             };
             if let Err(error) = record.await {
                 tracing::warn!("cannot record the failed backup in the cluster: {error:#}");
@@ -69,7 +69,8 @@ pub(super) async fn create(
     };
     let target = Target::open(world, client, timeout).await?;
     let meter = meter(world, &request.rate, output);
-    let created = backups::create::create(&target, &place, &repository, &options, &meter).await;
+    let created =
+        backup_service::create::create(&target, &place, &repository, &options, &meter).await;
     drop(meter);
     let created = created?;
     if created.lacks_spares && !output.json {
@@ -229,13 +230,13 @@ async fn restore_and_record(
             false => standby = None,
         }
     }
-    let mut what = backups::restore::Request::new(backup, &request.volume);
+    let mut what = backup_service::restore::Request::new(backup, &request.volume);
     what.overwrite = request.overwrite;
     what.accepts_loss = request.accept_data_loss;
     what.is_named = request.backup.is_some();
     what.is_quick = request.quick;
     let result =
-        backups::restore::restore(&main.connector, repository, listing, &what, meter).await;
+        backup_service::restore::restore(&main.connector, repository, listing, &what, meter).await;
     // Damage can leave a volume unusable at its second restore, before it counts as a standby.
     if result.as_ref().is_err_and(|it| it.kind == Kind::Damage) && !request.overwrite {
         standby = existing.as_ref().map(|target| Recorder::new(target, &place));

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use backup::internal::{self, Upgraded};
-use backups::{failure, until_signal};
+use backup_service::{failure, until_signal};
 use client::failure::Outcome;
 use runtime::signals::Shutdown;
 use serde_json::json;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use backup::{Backup, Checked, Repository, Verified};
-use backups::{
+use backup_service::{
     check, failure,
     internal::{Chore, Found, Known, losses_in},
 };

@@ -3,8 +3,8 @@
 use std::{process::Command, time::Duration};
 
 use client::failure::{Failure, Kind, Outcome};
-use gateway::keys::KeyStore;
 use nodes::AccessKey;
+use s3_service::keys::KeyStore;
 use serde_json::{Value, json};
 use world::World;
 

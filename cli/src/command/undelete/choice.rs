@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use client::failure::{Failure, Kind, Outcome};
-use history::{History, ListedSnapshot, Subject, Version};
 use server::shell::quoted;
+use undelete_service::{History, ListedSnapshot, Subject, Version};
 
 use crate::{
     args::files::Undelete,

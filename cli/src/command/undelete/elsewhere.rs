@@ -6,9 +6,9 @@ use client::{
     failure::{Kind, OrFail as _, Outcome},
     format_time,
 };
-use history::{ListedSnapshot, Node, Subject};
 use serde_json::{Value, json};
 use server::shell::quoted;
+use undelete_service::{ListedSnapshot, Node, Subject};
 
 use crate::{
     command::versions::find_missing,

@@ -3,9 +3,9 @@
 use std::{path::Path, time::Duration};
 
 use client::{Connector, config::Client, failure::Outcome, remote::Remote};
-use history::Subject;
 use serde_json::Value;
 use server::admin::{self, usage::VolumeSizes};
+use undelete_service::Subject;
 use world::World;
 
 use crate::output::{self, Output};

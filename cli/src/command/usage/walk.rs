@@ -7,7 +7,7 @@ use std::{
     path::PathBuf,
 };
 
-use history::Node;
+use undelete_service::Node;
 
 use super::tally::File;
 

@@ -14,7 +14,7 @@ use client::{
 };
 use job::worker::Worker;
 use lockservice::{Router, Service};
-use mountd::mounted::Mounted;
+use mount_service::mounted::Mounted;
 use runtime::parent;
 use wire::{Identity, NodeId, Role};
 use world::World;

@@ -13,8 +13,8 @@ use client::{
     failure::{Kind, OrFail as _, Outcome},
     remote::Access,
 };
-use gateway::{Gateway, Settings, keys::KeyStore};
 use rustix::process;
+use s3_service::{Gateway, Settings, keys::KeyStore};
 use serde::{Deserialize, Serialize};
 use world::World;
 

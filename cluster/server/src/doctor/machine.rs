@@ -1,7 +1,7 @@
 //! The checks of this machine.
 
 use fuse::KernelVersion;
-use mountd::mountpoint;
+use mount_service::mountpoint;
 use rustix::process::{Resource, geteuid, getrlimit};
 
 use super::{check::Check, mounts};

@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use backups::backup_source;
+use backup_service::backup_source;
 use client::{
     config,
     coordinators::follower::Follower,

@@ -49,7 +49,7 @@ const ALLOWED: &[(&str, Allowed)] = &[
     ),
     ("csi", Allowed::Only(&["runtime", "client", "fs", "wire", "world"])),
     (
-        "mountd",
+        "mount-service",
         Allowed::Only(&[
             "mount",
             "fuse",
@@ -65,26 +65,26 @@ const ALLOWED: &[(&str, Allowed)] = &[
         ]),
     ),
     (
-        "gateway",
+        "s3-service",
         Allowed::Only(&[
             "client", "fs", "metrics", "monitor", "nodes", "runtime", "s3", "wire", "world",
         ]),
     ),
     (
-        "backups",
+        "backup-service",
         Allowed::Only(&[
             "backup",
             "blockstore",
             "client",
             "fs",
-            "mountd",
+            "mount-service",
             "nodes",
             "runtime",
             "wire",
             "world",
         ]),
     ),
-    ("history", Allowed::Only(&["runtime", "client", "fs", "world"])),
+    ("undelete-service", Allowed::Only(&["runtime", "client", "fs", "world"])),
     ("console", Allowed::Only(&["runtime", "client", "monitor", "wire"])),
     (
         "job",

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use backups::backup_record::{self as record, Chore};
+use backup_service::backup_record::{self as record, Chore};
 use client::VolumeRef;
 use futures_util::future::try_join_all;
 use monitor::{BackupAge, BackupFault, Finding};

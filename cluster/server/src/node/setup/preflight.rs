@@ -176,7 +176,7 @@ pub(super) fn check_fuse(plan: &Plan) -> Outcome {
     if !plan.roles.iter().any(is_mount) {
         return Ok(());
     }
-    let Some((cause, remedy)) = mountd::mountpoint::fuse_problem() else { return Ok(()) };
+    let Some((cause, remedy)) = mount_service::mountpoint::fuse_problem() else { return Ok(()) };
     let message = format!("this machine cannot mount: {cause}; {remedy}");
     // The role `backup` needs no mount, and its token names it as `mount-ro`.
     if plan.roles.contains(&GrantKind::Mount) && plan.roles.iter().all(is_mount) {

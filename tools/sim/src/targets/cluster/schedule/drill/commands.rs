@@ -2,13 +2,13 @@
 
 use std::{future::pending, time::Duration};
 
-use ::backups::{
+use backup::{Backup, Meter, PruneRequest, Repository, internal, testing};
+use backup_service::{
     create::Options,
     failure,
     internal::{Run, Site, restore},
     restore::Request,
 };
-use backup::{Backup, Meter, PruneRequest, Repository, internal, testing};
 use blockstore::{
     changes::Granularity,
     snapshot::{Command, Snapshot, VolumeCommand},

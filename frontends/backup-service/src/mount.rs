@@ -12,7 +12,9 @@ use client::{
     mount_table::Origin,
 };
 use fs::Fs;
-use mountd::{attachment::Attachment, disk_cache::DiskCache, options::MountOptions, watchdog};
+use mount_service::{
+    attachment::Attachment, disk_cache::DiskCache, options::MountOptions, watchdog,
+};
 use runtime::{parent, signals::Shutdown};
 use world::World;
 
