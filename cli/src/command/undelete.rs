@@ -104,6 +104,9 @@ fn restore(
     let now = restore.target(&subject).ok().flatten();
     let elsewhere = elsewhere::find(&subject, (path, to), (now, snapshot), output);
     elsewhere::suggest(elsewhere.as_deref().unwrap_or_default(), path);
+    if request.replace && to.is_none() && restored.entries == 0 && restored.errors.is_empty() {
+        elsewhere::suggest_replacement(&restore, (&subject, path), snapshot, output);
+    }
     let mut json = result?;
     let step = "the restore is finished, but other snapshots may have more";
     json["other_snapshots"] = elsewhere::to_json(&elsewhere.map_err(|it| it.context(step))?);

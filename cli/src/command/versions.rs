@@ -129,19 +129,20 @@ fn list_deleted(subject: &Subject, path: &Path, output: Output) -> Outcome {
     Ok(())
 }
 
+pub(super) fn snapshots_bar(count: usize, output: Output) -> ProgressBar {
+    match output.json {
+        true => ProgressBar::hidden(),
+        false => output::progress_bar(count as u64, "{wide_bar} {pos}/{len} snapshots, {eta} left"),
+    }
+}
+
 /// Searches all snapshots, with progress, and warns of what the caller may not read.
 pub(super) fn find_missing<'a>(
     subject: &'a Subject,
     present: &[Node],
     output: Output,
 ) -> Outcome<MissingTree<'a>> {
-    let bar = match output.json {
-        true => ProgressBar::hidden(),
-        false => output::progress_bar(
-            subject.snapshots.len() as u64,
-            "{wide_bar} {pos}/{len} snapshots, {eta} left",
-        ),
-    };
+    let bar = snapshots_bar(subject.snapshots.len(), output);
     let found = MissingTree::find(subject, present, &|| bar.inc(1))?;
     drop(bar);
     if found.is_partial {

@@ -189,3 +189,37 @@ fn namespace_replacing_restores_directories_and_can_be_repeated() {
         done
         [ $(<mnt2/tree/private/file) = one ]"#);
 }
+
+#[test]
+fn namespace_repeated_replacement_keeps_what_the_first_restored() {
+    run(r#"
+        mkdir -m 777 mnt/team
+        # The size, the owner, and who restores.
+        for case in '17M 0 0' '10 5002 5001' '10 5001:7000 5001' '10 5001:5001 5001'; do
+            set -- $case; name=$1-${2/:/-}; file=mnt/team/$name
+            head -c $1 /dev/urandom | tee good >$file; chown $2 $file; chmod 664 $file; snapshot good-$name
+            echo bad >$file; snapshot bad-$name
+            refused "snapshot good-$name .* differs in 1 entry" as $3 undelete mnt/team --replace
+            as $3 undelete $file --replace; inode=$(stat -c %i $file)
+            refused 'a copy of its version' as $3 undelete $file --replace
+            refused 'has everything' as $3 undelete mnt/team --replace --snapshot good-$name
+            cmp good $file; [ $(stat -c %i $file) = $inode ]; rm $file
+        done"#);
+}
+
+#[test]
+fn namespace_abandoned_restore_is_not_continued_over_later_work() {
+    run(r#"
+        for mistake in deleted overwritten; do
+            home=mnt/$mistake; mkdir -p $home/book; echo january >$home/book/text
+            head -c 1M /dev/urandom >$home/book/video; snapshot january-$mistake; rm -r $home/book
+            $P quota set $home --bytes 500KiB >/dev/null; refused 'quota exceeded' $P undelete $home/book
+            $P quota rm $home; echo june >$home/book/text; snapshot june-$mistake
+            if [ $mistake = deleted ]; then rm -r $home/book; else echo bad >$home/book/text; fi
+            $P undelete $home/book --replace 2>said; grep -- "--snapshot january-$mistake" said
+            [ "$(cat $home/book/text; ls -A $home)" = $'june\nbook' ]
+        done
+
+        mkdir mnt/tree; touch mnt/tree/file; snapshot tree; rm -r mnt/tree; touch mnt/tree; snapshot file; rm mnt/tree
+        $P undelete mnt/tree 2>said; grep -- '--snapshot tree --to' said"#);
+}

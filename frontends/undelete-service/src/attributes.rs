@@ -13,6 +13,7 @@ use rustix::{
         ioctl_setflags, listxattr, removexattr, setxattr, utimensat,
     },
     io::Errno,
+    process::{getegid, geteuid, getgroups},
 };
 
 use crate::node::Node;
@@ -28,6 +29,43 @@ const OWNER_BITS: u32 = 0o700;
 /// The attributes that `stat` shows and a restore keeps.
 pub(crate) fn summary(it: &Metadata) -> impl PartialEq + use<> {
     (it.mode(), it.uid(), it.gid(), it.rdev(), it.len(), it.mtime(), it.mtime_nsec())
+}
+
+/// Whether `new` has the attributes that this caller's restore gives a copy of the file `old`.
+pub(crate) fn are_copied(old: &Node, new: &Node) -> io::Result<bool> {
+    let (from, to) = (&old.metadata, &new.metadata);
+    let content = |it: &Metadata| (it.rdev(), it.len(), it.mtime(), it.mtime_nsec());
+    if content(from) != content(to) || to.mode() != safe_mode(from, to) {
+        return Ok(false);
+    }
+    let is_limited = !geteuid().is_root() && to.uid() == geteuid().as_raw();
+    let is_member = getgroups()?.into_iter().chain([getegid()]).any(|it| it.as_raw() == from.gid());
+    let has_group = from.gid() == to.gid();
+    if !is_limited && from.uid() != to.uid() || !has_group && (is_member || !is_limited) {
+        return Ok(false);
+    }
+    let settable = |node: &Node| -> io::Result<_> {
+        let mut all = xattrs(node)?;
+        // The mode for another group changes the ACL.
+        let is_acl = |name: &[u8]| has_group && ACLS.contains(&name);
+        all.retain(|name, _| !is_limited || name.starts_with(b"user.") || is_acl(name));
+        Ok(all)
+    };
+    Ok(settable(old)? == settable(new)?)
+}
+
+/// The mode for a copy of `old`. A program must not run as another user or group than the old one
+/// did, and nobody may gain access because the group differs.
+fn safe_mode(old: &Metadata, new: &Metadata) -> u32 {
+    let mut mode = old.mode();
+    for (bit, is_same) in [(SETUID, old.uid() == new.uid()), (SETGID, old.gid() == new.gid())] {
+        mode &= if is_same { u32::MAX } else { !bit };
+    }
+    if old.gid() != new.gid() {
+        let common = mode & mode >> 3 & 0o007;
+        mode = mode & !0o077 | common << 3 | common;
+    }
+    mode
 }
 
 /// What decides who may use a file.
@@ -108,18 +146,9 @@ impl<'a> Copier<'a> {
         self.mode(if old.is_dir() { OWNER_BITS } else { 0 })
     }
 
-    /// Copies the mode. A program must not run as another user or group than the old one did, and
-    /// nobody may gain access because the group differs.
     fn mode(&mut self, added: u32) -> io::Result<()> {
         let (old, new) = (&self.old.metadata, self.new.file().metadata()?);
-        let mut mode = old.mode() | added;
-        for (bit, is_same) in [(SETUID, old.uid() == new.uid()), (SETGID, old.gid() == new.gid())] {
-            mode &= if is_same { u32::MAX } else { !bit };
-        }
-        if old.gid() != new.gid() {
-            let common = mode & mode >> 3 & 0o007;
-            mode = mode & !0o077 | common << 3 | common;
-        }
+        let mode = safe_mode(old, &new) | added;
         if !old.is_symlink() && mode != new.mode() {
             self.attempt(std::fs::set_permissions(self.new.path(), Permissions::from_mode(mode)))?;
         }

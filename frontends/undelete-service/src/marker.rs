@@ -33,16 +33,27 @@ pub(crate) fn temporary_name(name: &OsStr) -> OsString {
     name_for(name, ".new")
 }
 
-/// The snapshot in the marker of `subject`. Another user's marker does not count, because it would
-/// make this one give away a directory.
-pub(crate) fn read(directory: &Node, subject: &OsStr) -> Option<u32> {
+/// What a marker says.
+#[derive(Clone, Copy)]
+pub(crate) struct Marker {
+    /// The id of the snapshot.
+    pub(crate) snapshot: u32,
+    /// Its ctime.
+    pub(crate) made: (i64, i64),
+}
+
+/// The marker of `subject`. Another user's does not count, because it would make this one give away a
+/// directory.
+pub(crate) fn read(directory: &Node, subject: &OsStr) -> Option<Marker> {
     let marker = directory.child(&name_for(subject, "")).ok()??;
     let is_own = marker.metadata.uid() == rustix::process::geteuid().as_raw();
-    readlinkat(&marker, "", Vec::new()).ok().filter(|_| is_own)?.to_str().ok()?.parse().ok()
+    let target = readlinkat(&marker, "", Vec::new()).ok().filter(|_| is_own)?;
+    let made = (marker.metadata.ctime(), marker.metadata.ctime_nsec());
+    Some(Marker { snapshot: target.to_str().ok()?.parse().ok()?, made })
 }
 
 pub(crate) fn write(directory: &Node, subject: &OsStr, snapshot: u32) -> io::Result<()> {
-    if read(directory, subject) != Some(snapshot) {
+    if read(directory, subject).is_none_or(|it| it.snapshot != snapshot) {
         remove(directory, subject)?;
         symlinkat(snapshot.to_string(), directory, name_for(subject, ""))?;
     }

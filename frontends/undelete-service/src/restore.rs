@@ -34,7 +34,7 @@ use crate::{
     attributes::{Copier, flags_of},
     node::Node,
     subject::Subject,
-    versions::cannot_read,
+    versions::{cannot_read, is_copy},
 };
 
 /// Files that are copied at a time, so that their syncs share commits.
@@ -138,6 +138,24 @@ impl Restore<'_> {
         Ok(plan::plan(self.source(subject, snapshot)?, existing, self.replaces, visit))
     }
 
+    /// The snapshot of an unfinished restore that this one should continue. There is none if that would
+    /// bring back a file of which the newest snapshot has a later version: the user has moved on.
+    pub fn unfinished<'s>(&self, subject: &'s Subject) -> Option<&'s ListedSnapshot> {
+        let marker = subject.marker().filter(|_| self.to.is_none())?;
+        let snapshot = subject.snapshots.iter().find(|it| it.id == marker.snapshot)?;
+        let find = |snapshot| subject.find_in(snapshot).ok().flatten();
+        let (old, newest) = (find(snapshot)?, subject.snapshots.iter().rev().find_map(find)?);
+        let has_later_version = |path: &Path| {
+            let (old, new) = (old.descend(path).ok()??, newest.descend(path).ok()??);
+            let is_later = (new.metadata.ctime(), new.metadata.ctime_nsec()) > marker.made;
+            Some(is_later && !new.metadata.is_dir() && !is_copy(&old, &new, false).ok()?)
+        };
+        let mut is_outdated = false;
+        let mut visit = |path: &Path| is_outdated |= has_later_version(path) == Some(true);
+        self.plan(subject, snapshot, &mut visit).ok()?;
+        (!is_outdated).then_some(snapshot)
+    }
+
     /// The file that is now where the restore puts its own.
     pub fn target(&self, subject: &Subject) -> io::Result<Option<Node>> {
         match self.to.map(Node::at) {
@@ -153,7 +171,7 @@ impl Restore<'_> {
         let run = Run {
             request: self,
             snapshot: snapshot.id,
-            is_repeated: self.to.is_none() && subject.unfinished_restore().is_some(),
+            is_repeated: self.to.is_none() && subject.marker().is_some(),
             result: Mutex::default(),
             is_aborted: AtomicBool::new(false),
             unflagged: Mutex::default(),

@@ -18,7 +18,10 @@ use fs::{
 use runtime::{control, internal::canonicalize_existing};
 use rustix::io::Errno;
 
-use crate::{marker, node::Node};
+use crate::{
+    marker::{self, Marker},
+    node::Node,
+};
 
 /// A path whose past is wanted. It need not exist.
 pub struct Subject {
@@ -82,15 +85,15 @@ impl Subject {
         self.root_in(snapshot)?.map_or(Ok(None), |root| root.descend(&self.inside))
     }
 
-    /// The snapshot from which this user has begun to restore the path, or a directory above it.
-    pub fn unfinished_restore(&self) -> Option<&ListedSnapshot> {
-        let (mut directory, mut id) = (self.root.duplicate().ok(), None);
+    /// The marker of this user's unfinished restore of the path, or of a directory above it.
+    pub(crate) fn marker(&self) -> Option<Marker> {
+        let (mut directory, mut innermost) = (self.root.duplicate().ok(), None);
         for name in self.inside.iter().chain([marker::ITSELF.as_ref()]) {
             let Some(found) = directory else { break };
-            id = marker::read(&found, name).or(id);
+            innermost = marker::read(&found, name).or(innermost);
             directory = found.child(name).ok().flatten();
         }
-        self.snapshots.iter().find(|it| Some(it.id) == id)
+        innermost
     }
 
     /// The directory of the mount point in `snapshot`.

@@ -32,8 +32,6 @@ pub struct Version<'a> {
     pub snapshots: Vec<&'a ListedSnapshot>,
     /// Whether the path has this state now.
     pub is_current: bool,
-    /// Whether the file at the path is now a later copy of this version, as after a restore.
-    pub is_restored: bool,
 }
 
 /// An entry that a directory had in a snapshot, and has no longer.
@@ -57,40 +55,44 @@ pub struct History<'a> {
     pub denied: Vec<&'a ListedSnapshot>,
 }
 
-fn are_equal(one: &Node, other: &Node) -> io::Result<bool> {
-    Ok(compare(one, other)? == Some(true))
-}
-
-/// Whether two files are equal; `None` if their attributes are, but they are too large to compare. The
-/// content of a directory is its names.
-pub(crate) fn compare(one: &Node, other: &Node) -> io::Result<Option<bool>> {
-    let (first, second) = (&one.metadata, &other.metadata);
+/// Whether nothing has changed between two views of a file.
+fn is_unchanged(one: &Metadata, other: &Metadata) -> bool {
     let state = |it: &Metadata| (without_snapshot(InodeNo(it.ino())), it.ctime(), it.ctime_nsec());
-    if attributes::summary(first) != attributes::summary(second) {
-        return Ok(Some(false));
-    }
-    if state(first) == state(second) {
-        return Ok(Some(true));
-    }
-    let content = |node: &Node| -> io::Result<_> {
-        let mut bytes = Vec::new();
-        if node.metadata.is_symlink() {
-            bytes = readlinkat(node, "", bytes)?.into_bytes();
-        } else if node.metadata.is_file() {
-            node.open()?.read_to_end(&mut bytes)?;
-        }
-        let names = node.metadata.is_dir().then(|| node.names()).transpose()?;
-        Ok((bytes, names, attributes::xattrs(node)?))
-    };
-    if first.is_file() && first.len() > MAX_COMPARED_BYTES {
-        return Ok(None);
-    }
-    let contents = unless_denied(content(one))?.zip(unless_denied(content(other))?);
-    Ok(Some(contents.is_some_and(|(a, b)| a == b)))
+    state(one) == state(other) && attributes::summary(one) == attributes::summary(other)
 }
 
-/// Whether two regular files of one size have the same bytes and extended attributes.
-pub(crate) fn have_same_content(one: &Node, other: &Node) -> io::Result<bool> {
+fn is_large(node: &Node) -> bool {
+    node.metadata.is_file() && node.metadata.len() > MAX_COMPARED_BYTES
+}
+
+fn are_equal(one: &Node, other: &Node) -> io::Result<bool> {
+    let compare = || {
+        Ok(attributes::summary(&one.metadata) == attributes::summary(&other.metadata)
+            && !is_large(one)
+            && have_same_content(one, other)?
+            && attributes::xattrs(one)? == attributes::xattrs(other)?)
+    };
+    Ok(is_unchanged(&one.metadata, &other.metadata) || unless_denied(compare())? == Some(true))
+}
+
+/// Whether `new` is all that this caller's restore of the file `old` could give. A large file is read
+/// only if it `must_be_sure`.
+pub(crate) fn is_copy(old: &Node, new: &Node, must_be_sure: bool) -> io::Result<bool> {
+    let compare = || {
+        Ok(attributes::are_copied(old, new)?
+            && (is_large(old) && !must_be_sure || have_same_content(old, new)?))
+    };
+    Ok(is_unchanged(&old.metadata, &new.metadata) || unless_denied(compare())? == Some(true))
+}
+
+/// Compares two files of one type and size. The content of a directory is its names.
+fn have_same_content(one: &Node, other: &Node) -> io::Result<bool> {
+    if one.metadata.is_symlink() {
+        return Ok(readlinkat(one, "", Vec::new())? == readlinkat(other, "", Vec::new())?);
+    }
+    if !one.metadata.is_file() {
+        return Ok(!one.metadata.is_dir() || one.names()? == other.names()?);
+    }
     let (mut files, mut left) = ([one.open()?, other.open()?], one.metadata.len());
     let mut parts = [Vec::new(), Vec::new()];
     while left > 0 && parts[0] == parts[1] {
@@ -101,7 +103,7 @@ pub(crate) fn have_same_content(one: &Node, other: &Node) -> io::Result<bool> {
         }
         left -= length;
     }
-    Ok(parts[0] == parts[1] && attributes::xattrs(one)? == attributes::xattrs(other)?)
+    Ok(parts[0] == parts[1])
 }
 
 pub(crate) fn unless_denied<T>(result: io::Result<T>) -> io::Result<Option<T>> {
@@ -147,15 +149,30 @@ impl<'a> History<'a> {
                 let is_current =
                     self.current.as_ref().map_or(Ok(false), |it| are_equal(&node, it))?;
                 let (metadata, snapshots) = (node.metadata.clone(), vec![snapshot]);
-                self.versions.push(Version { metadata, snapshots, is_current, is_restored: false });
+                self.versions.push(Version { metadata, snapshots, is_current });
             }
         }
-        let identity = |it: &Metadata| (without_snapshot(InodeNo(it.ino())), it.created().ok());
-        if let Some((version, current)) = self.versions.last_mut().zip(self.current.as_ref()) {
-            version.is_restored |=
-                version.is_current && identity(&node.metadata) != identity(&current.metadata);
-        }
         Ok(Some(node))
+    }
+
+    /// The version of which the file at the path is now a copy, as after a restore.
+    pub fn restored(&self) -> Outcome<Option<&Version<'a>>> {
+        let current = self.current.as_ref().filter(|it| !it.metadata.is_dir());
+        let Some(current) = current else { return Ok(None) };
+        let identity = |it: &Metadata| (without_snapshot(InodeNo(it.ino())), it.created().ok());
+        for version in &self.versions {
+            let snapshot = version.snapshots[0];
+            let is_source = || match self.subject.find_in(snapshot)? {
+                Some(old) if identity(&old.metadata) != identity(&current.metadata) => {
+                    is_copy(&old, current, true)
+                }
+                _ => Ok(false),
+            };
+            if is_source().or_fail(Kind::Failed, || cannot_read(snapshot))? {
+                return Ok(Some(version));
+            }
+        }
+        Ok(None)
     }
 
     /// The entries that the versions of a directory have and the directory lacks, by name.

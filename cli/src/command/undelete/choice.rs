@@ -4,7 +4,7 @@ use std::path::Path;
 
 use client::failure::{Failure, Kind, Outcome};
 use server::shell::quoted;
-use undelete_service::{History, ListedSnapshot, Subject, Version};
+use undelete_service::{History, ListedSnapshot, Restore, Subject, Version};
 
 use crate::{
     args::files::Undelete,
@@ -29,10 +29,10 @@ pub(super) fn choose<'a>(
         ));
     }
     // A later snapshot may have the half-restored tree.
-    if let Some(snapshot) = subject.unfinished_restore()
-        && before.is_none()
-        && request.to.is_none()
-        && subject.find_in(snapshot).is_ok_and(|it| it.is_some())
+    let restore =
+        Restore { to: request.to.as_deref(), replaces: request.replace, progress: &|_, _| {} };
+    if before.is_none()
+        && let Some(snapshot) = restore.unfinished(subject)
     {
         output::notice(&format!(
             "continuing an unfinished restore from snapshot {}",
@@ -57,9 +57,7 @@ pub(super) fn choose<'a>(
         return Err(not_found(path, subject, &history));
     }
     report_denied(&history);
-    let is_restored =
-        |it: &&Version<'a>| checks_repetition && it.is_restored && !it.metadata.is_dir();
-    if let Some(version) = history.versions.iter().find(is_restored) {
+    if checks_repetition && let Some(version) = history.restored()? {
         return Err(fail(format!(
             "nothing was restored: {} is a copy of its version in snapshot {} already. For another \
              one, see {versions}, and add --snapshot or --before",

@@ -8,10 +8,10 @@ use client::{
 };
 use serde_json::{Value, json};
 use server::shell::quoted;
-use undelete_service::{ListedSnapshot, Node, Subject};
+use undelete_service::{ListedSnapshot, Node, Restore, Subject};
 
 use crate::{
-    command::versions::find_missing,
+    command::versions::{find_missing, snapshots_bar},
     local_time,
     output::{self, Output},
 };
@@ -36,9 +36,12 @@ pub(super) fn find<'a>(
 ) -> Outcome<Vec<Elsewhere<'a>>> {
     let cannot = || format!("cannot read snapshot {}", chosen.name);
     let source = subject.find_in(chosen).or_fail(Kind::Failed, cannot)?;
-    let Some(source) = source.filter(|it| it.metadata.is_dir()) else { return Ok(Vec::new()) };
-    let present: Vec<Node> = target.into_iter().chain([source]).collect();
-    let to = to.map(|to| format!(" --to {}", quoted(to))).unwrap_or_default();
+    let to = match source.as_ref().is_some_and(|it| it.metadata.is_dir()) {
+        true => to.map(|to| format!(" --to {}", quoted(to))).unwrap_or_default(),
+        // The restored file is in the way of the tree that the path once was.
+        false => " --to NEW_PATH".to_owned(),
+    };
+    let present: Vec<Node> = target.into_iter().chain(source).collect();
     let mut by_snapshot = BTreeMap::new();
     for (entry, missing) in find_missing(subject, &present, output)?.entries {
         let snapshot = missing.snapshot;
@@ -73,4 +76,28 @@ pub(super) fn suggest(all: &[Elsewhere<'_>], path: &Path) {
         output::notice(&format!("  {entries} last seen {time}, such as {example}: {command}"));
     }
     output::notice(&format!("  all of them: plumeria versions {} --deleted", quoted(path)));
+}
+
+/// Names the newest snapshot before `chosen` from which `restore` would change something.
+pub(super) fn suggest_replacement(
+    restore: &Restore<'_>,
+    (subject, path): (&Subject, &Path),
+    chosen: &ListedSnapshot,
+    output: Output,
+) {
+    let earlier = subject.snapshots.iter().rev().filter(|it| it.id < chosen.id);
+    let bar = snapshots_bar(earlier.clone().count(), output);
+    let found = bar.wrap_iter(earlier).find_map(|snapshot| {
+        let entries = restore.plan(subject, snapshot, &mut |_| {}).ok()?.entries;
+        (entries > 0).then_some((snapshot, entries))
+    });
+    bar.finish_and_clear();
+    if let Some((ListedSnapshot { name, created, .. }, entries)) = found {
+        let (time, entries) = (local_time::format(*created), output::count(entries, "entry"));
+        output::notice(&format!(
+            "note: snapshot {name} of {time} differs in {entries}: plumeria undelete {} \
+             --snapshot {name} --replace --dry-run",
+            quoted(path)
+        ));
+    }
 }

@@ -2,10 +2,7 @@
 
 use std::io;
 
-use crate::{
-    node::Node,
-    versions::{compare, have_same_content},
-};
+use crate::{node::Node, versions::is_copy};
 
 pub(super) const CONFLICT: &str =
     "it is a directory where the snapshot has a file, or the reverse; move it away";
@@ -28,14 +25,10 @@ impl Step {
         let Some(existing) = existing else {
             return Ok(if old.metadata.is_dir() { Self::Enter } else { Self::Copy });
         };
-        let is_equal = || match compare(old, existing)? {
-            None if replaces => have_same_content(old, existing),
-            known => Ok(known.unwrap_or(true)),
-        };
         Ok(match (old.metadata.is_dir(), existing.metadata.is_dir()) {
             (true, true) => Self::Enter,
             (true, false) => Self::Conflict,
-            (false, false) if is_equal()? => Self::Skip,
+            (false, false) if is_copy(old, existing, replaces)? => Self::Skip,
             (false, _) if !replaces => Self::Keep,
             (false, false) => Self::Copy,
             (false, true) => Self::Conflict,
