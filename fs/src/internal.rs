@@ -25,7 +25,10 @@ pub use crate::{
 use crate::{
     error::Error,
     fs::Fs,
-    layout::geometry::{InodeNo, is_file_data},
+    layout::{
+        geometry::{Block, InodeNo, is_data_page, is_file_data},
+        quota::RESERVED_SEGMENT,
+    },
     permissions::User,
     space::dirty_segments,
     types::Attributes,
@@ -35,6 +38,17 @@ use crate::{
 #[must_use]
 pub const fn is_metadata_chunk(chunk: u64) -> bool {
     !is_file_data(Offset(chunk.wrapping_mul(CHUNK)))
+}
+
+/// Whether all that the chunk with this number can hold belongs to files: their contents, entries and
+/// attributes. A page there that no file has is free.
+#[must_use]
+pub fn belongs_to_files(chunk: u64) -> bool {
+    let start = Offset(chunk.wrapping_mul(CHUNK));
+    match Block::at(start) {
+        Some(Block::Page(extent, _)) => extent.segment().get() != RESERVED_SEGMENT,
+        _ => is_data_page(start),
+    }
 }
 
 /// An attribute like those of [`crate::control`], with an empty value. A directory has it only while

@@ -85,7 +85,7 @@ impl Source for Snapshots {
 
     async fn is_unused(&self, snapshot: &SnapshotInfo, lost: &[Range<u64>]) -> Result<bool, Error> {
         let mut chunks = lost.iter().flat_map(|it| it.start / CHUNK..it.end.div_ceil(CHUNK));
-        if self.connector.volume().size.is_some() || chunks.any(fs::internal::is_metadata_chunk) {
+        if self.connector.volume().size.is_some() || !chunks.all(fs::internal::belongs_to_files) {
             return Ok(false);
         }
         let files = fs::internal::find_incomplete_files(&self.find(snapshot)?.1, lost).await;

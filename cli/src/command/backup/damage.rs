@@ -41,7 +41,7 @@ fn print_list(subject: &str, state: &str, losses: &Losses, max_ranges: usize, ou
         output.line("  none of that is in a file");
     }
     if losses.files.iter().any(|path| path.starts_with('#')) {
-        output.line("`plumeria fsck --repair` puts what starts with # into /lost+found");
+        output.line("`plumeria fsck --repair` puts what is left of those with # into /lost+found");
     }
 }
 

@@ -55,16 +55,36 @@ fn lossy_restore_names_files_without_names_and_keeps_its_list() {
 fn damaged_volume_is_backed_up_without_its_lost_pages() {
     run(r#"complete=$($P backup create data repo --json | field id)
         { head -c 1M /dev/urandom; echo ROTTEN; head -c 1M /dev/urandom; } >mnt/scratch
+        touch mnt/labelled; setfattr -n user.a -v ROTTEN mnt/labelled; ln -s $(printf ROTTEN%0900d 1) mnt/link
         up() { $P dev data mnt --detach --no-dashboard >/dev/null; }
         $P stop data; up; $P stop data; rot data/block-*/extents/*; up
         echo important | tee expected/thesis >mnt/thesis
-        for _ in 1 2; do fails 4 '^  /scratch$' $P backup create data repo; [ $(grep -c '^  ' said) = 1 ]; done
-        $P backup ls repo | grep 'lacks 4'
+        for _ in 1 2; do fails 4 '^  /scratch$' $P backup create data repo; [ $(grep -c '^  ' said) = 3 ]; done
+        $P backup ls repo | grep 'lacks 12'
         fails 4 '^  /scratch$' $P backup verify repo --data
         $P backup prune repo --keep-last 1 --json | field kept | grep $complete
-        $P backup mount repo mnt2 --detach; diff -r -x scratch expected mnt2
+        $P backup mount repo mnt2 --detach; diff -r -x scratch -x labelled -x link expected mnt2
         cmp -n 64K mnt/scratch mnt2/scratch; fails 1 'Input/output' cat mnt2/scratch; $P umount mnt2
         fails 4 "backup $complete the last complete" $P backup restore repo data --volume copy
         fails 4 '^  /scratch$' $P backup restore repo data --volume copy --accept-data-loss
-        rm mnt/scratch; $P backup create data repo; $P backup verify repo --data"#);
+        rm mnt/{scratch,labelled,link}; $P backup create data repo; $P backup verify repo --data"#);
+}
+
+#[test]
+fn lossy_restore_lists_at_least_as_many_files_as_are_gone() {
+    run(r#"$P backup create data repo
+        # Without the spares, a pack can take names, inodes and bitmaps at once.
+        rm -r repo/spares/packs; mv repo whole
+        for pack in $(cd whole; ls packs/*/*); do
+            rm -rf repo; cp -a whole repo; rm repo/$pack
+            $P backup restore repo data --volume copy --accept-data-loss >list 2>&1 && continue
+            grep -q 'backup losses' list || continue
+            $P fsck data --volume copy --repair >/dev/null; $P mount data mnt2 --volume copy --detach
+            (cd expected; find . -type f -exec md5sum {} +) | cut -c1-32 >sums
+            whole=$(find mnt2 -type f -exec md5sum {} + | grep -cFf sums || true)
+            listed=$(grep -c '^  [/#]' list); [ $listed -lt 200 ]
+            [ $listed -ge $((60 - whole)) ] || grep -Fx '  #0.*' list; checked=yes
+            $P umount mnt2; $P volume delete data copy --with-snapshots
+        done
+        [ $checked = yes ]"#);
 }

@@ -70,7 +70,7 @@ impl Root {
         }
     }
 
-    /// As [`Self::unless_missing`], and a pack or manifest that cannot be read is empty.
+    /// As [`Self::unless_missing`], and a pack, manifest or `config` that cannot be read is empty.
     fn unless_unreadable<T: Default>(
         &self,
         disk: &dyn Disk,
@@ -80,8 +80,11 @@ impl Root {
         let (_, original) = Instance::split(name);
         let has_data =
             || PackId::parse(original).is_some() || ManifestName::parse(original).is_some();
+        // Without the permission, the whole repository is more likely another user's.
+        let is_config =
+            |error: &io::Error| name == CONFIG && error.kind() != ErrorKind::PermissionDenied;
         match result {
-            Err(error) if is_fault_of_file(&error) && has_data() => {
+            Err(error) if is_fault_of_file(&error) && (has_data() || is_config(&error)) => {
                 self.require_present(disk)?;
                 if self.reported.lock().insert(name.to_owned()) {
                     tracing::warn!(name, %error, "a file of the repository is unreadable; it counts as damaged");

@@ -108,3 +108,17 @@ fn repository_keeps_its_id_when_its_config_is_written_again() {
         assert_eq!(opened.id(), site.repository.id());
     });
 }
+
+#[test]
+fn repository_with_an_unreadable_config_can_be_read() {
+    simulate(|world| async move {
+        let (mut site, disk) = site_in_directory(world).await;
+        site.volume.write(0, 48);
+        let backup = site.create().await.unwrap().backup;
+        spoil(&disk, "/repository/config".to_owned());
+        let key = read_key(&site.world, Path::new("/key")).unwrap();
+        let place = Place::new("/repository", TIMEOUT);
+        site.repository = Repository::open(&site.world, &place, key).await.unwrap();
+        assert!(site.is_whole(&backup).await);
+    });
+}

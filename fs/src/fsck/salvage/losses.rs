@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use blockstore::VirtualDisk;
+use blockstore::{CHUNK, Offset, PAGE, VirtualDisk};
 use parking_lot::Mutex;
 
 use super::walk::{Visit, see_trees};
@@ -14,7 +14,9 @@ use crate::{
     error::Error,
     fsck::tolerant_disk::TolerantDisk,
     layout::{
-        geometry::{BITMAP_BITS, INODE_BYTES, InodeNo, SegmentNo, inode_address},
+        geometry::{
+            BITMAP_BITS, Block, INODE_BYTES, INODE_REGION, InodeNo, SegmentNo, inode_address,
+        },
         inode::{FileType, InodeBlock},
     },
     space::census::{Maps, Walk},
@@ -58,7 +60,30 @@ pub async fn find_incomplete_files(
         }
         see_trees(disk, tops, &mut see).await?;
     }
+    // Without its name, its inode and its bit, only the lost page tells that a file may have existed.
+    let reached = reached.into_inner();
+    let is_unknown = |ino: &InodeNo| {
+        let map = ino.segment().inode_map().0;
+        is_lost(&(map..map + PAGE)) && !reached.contains(ino)
+    };
+    for range in lost {
+        // Of a chunk that is lost whole, not even the pages in use are known.
+        let name = |ino: InodeNo| match range.end - range.start < CHUNK {
+            true => format!("#{ino}"),
+            false => format!("#{}.*", ino.segment().get()),
+        };
+        paths.extend(inodes_in(range).filter(is_unknown).map(name));
+    }
     Ok(paths.into_iter().collect())
+}
+
+fn inodes_in(range: &Range<u64>) -> impl Iterator<Item = InodeNo> + use<> {
+    let inside = range.start.max(INODE_REGION.start)..range.end.min(INODE_REGION.end);
+    let addresses = inside.step_by(INODE_BYTES as usize);
+    addresses.filter_map(|at| match Block::at(Offset(at))? {
+        Block::Inode(ino) => Some(ino),
+        _ => None,
+    })
 }
 
 /// The inodes that should have a name and are not among the `named`. A directory has its parent.
