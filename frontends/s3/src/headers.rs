@@ -85,9 +85,13 @@ fn remove_added_md5(headers: &mut BTreeMap<String, String>) {
     if headers.get(RCLONE_MD5) == Some(&BASE64_STANDARD.encode(md5.to_be_bytes())) {
         headers.remove(RCLONE_MD5);
     }
-    let (fields, added) = (headers.remove(S3CMD_ATTRIBUTES), format!("md5:{md5:032x}"));
+    remove_s3cmd_fields(headers, |it| it == format!("md5:{md5:032x}"));
+}
+
+fn remove_s3cmd_fields(headers: &mut BTreeMap<String, String>, is_unwanted: impl Fn(&str) -> bool) {
+    let fields = headers.remove(S3CMD_ATTRIBUTES);
     let others: Vec<&str> =
-        fields.iter().flat_map(|it| it.split('/')).filter(|it| **it != added).collect();
+        fields.iter().flat_map(|it| it.split('/')).filter(|it| !is_unwanted(it)).collect();
     if !others.is_empty() {
         headers.insert(S3CMD_ATTRIBUTES.to_owned(), others.join("/"));
     }
@@ -137,6 +141,13 @@ impl StoredHeaders {
         let fields = self.0.entry(S3CMD_ATTRIBUTES.to_owned()).or_default();
         let others = fields.split('/').filter(|it| !it.is_empty() && !it.starts_with("md5:"));
         *fields = others.chain([format!("md5:{md5:032x}").as_str()]).collect::<Vec<_>>().join("/");
+    }
+
+    /// Takes out the hashes that sync tools have stored.
+    pub(crate) fn without_md5(mut self) -> Self {
+        self.0.remove(RCLONE_MD5);
+        remove_s3cmd_fields(&mut self.0, |it| it.starts_with("md5:"));
+        self
     }
 
     /// The headers for a reply. A file's owner can edit what is stored, so this checks them again.

@@ -104,15 +104,15 @@ impl Record {
 
     /// The parts of the record that still hold for `file`.
     ///
-    /// The headers hold until the file is written. The content holds only until its mtime is set,
-    /// because a program can restore that after a write.
+    /// The headers hold until the file is written. The content and any hash hold only until its mtime
+    /// is set, because a program can restore that after a write.
     pub(crate) fn apply_to(self, file: &Version) -> (StoredHeaders, Content) {
         if (self.size, self.mtime) != (file.size, (file.mtime.seconds, file.mtime.nanos)) {
             (StoredHeaders::default(), Content::derived(file))
         } else if file.is_as_written() {
             (self.headers, self.content)
         } else {
-            (self.headers, Content::derived(file))
+            (self.headers.without_md5(), Content::derived(file))
         }
     }
 }

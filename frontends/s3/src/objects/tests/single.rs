@@ -286,6 +286,22 @@ async fn added_md5_is_not_stored_with_other_data() {
 
 #[virtual_time]
 #[test]
+async fn clients_md5_ends_with_a_write_that_keeps_the_mtime() {
+    let (volume, s3) = Volume::new().await;
+    let own = [("x-amz-meta-md5chksum", "own"), ("x-amz-meta-s3cmd-attrs", "uid:0/md5:own")];
+    s3.send("PUT /data/x", &own, "hello").await.ok();
+    let file = volume.mount.getattr(volume.ino("/data/x").await).await.unwrap().attributes;
+    let mtime = Some(SetTime::At(file.mtime));
+    volume.world.clock.sleep(std::time::Duration::from_secs(1)).await;
+    volume.mount.write(file.ino, 0, Bytes::from("other")).await.unwrap();
+    volume.mount.setattr(file.ino, SetAttributes { mtime, ..Default::default() }).await.unwrap();
+    let got = s3.get("/data/x").await.ok();
+    assert!(!got.headers.contains_key(own[0].0));
+    assert_eq!(got.header(own[1].0), "uid:0");
+}
+
+#[virtual_time]
+#[test]
 async fn each_version_is_hashed_once() {
     let (volume, s3) = Volume::new().await;
     let ino = volume.write("/data/x", &pattern(2 * MIB)).await;
