@@ -30,16 +30,48 @@ const CACHE_TOKEN: u64 = PAGE;
 pub(in crate::targets::cluster::schedule) struct Image(BTreeMap<u64, Bytes>);
 
 impl Image {
-    /// Reads all of `backup`.
+    /// Reads all of `backup`, apart from what it lists as unreadable.
     pub(in crate::targets::cluster::schedule) async fn of_backup(
         repository: &Repository,
         backup: &Backup,
     ) -> Result<Self, backup::Error> {
         let target = Arc::new(Collector::default());
-        repository
-            .restore(backup, TargetState::default(), target.clone(), &Meter::default())
-            .await?;
+        let (mut state, listed) = (TargetState::default(), backup.summary.unreadable_bytes);
+        state.accepts_loss = listed > 0;
+        let lost = repository.restore(backup, state, target.clone(), &Meter::default()).await?.lost;
+        if lost.bytes != listed {
+            return Err(backup::Error::Damaged(format!(
+                "it lists {listed} bytes, and lacks {lost:?}"
+            )));
+        }
         Ok(target.0.lock().clone())
+    }
+
+    /// Reads `snapshot`. Where that has rotted, the result is as this image.
+    pub(in crate::targets::cluster::schedule) async fn overlaid_with(
+        &self,
+        volume: &Connector,
+        snapshot: &Snapshot,
+    ) -> Result<Self, Error> {
+        let (disk, mut image) = (volume.open_snapshot_disk(snapshot).await?, Self::default());
+        let ranges = volume.list_changes(None, snapshot, Granularity::Block).await?;
+        for range in ranges.into_sorted().await?.into_iter().filter(|it| it.is_stored) {
+            if let Ok(bytes) = disk.read(Offset(range.offset), range.length).await {
+                image.add(range.offset, &bytes);
+                continue;
+            }
+            for at in (range.offset..range.end()).step_by(PAGE as usize) {
+                match disk.read(Offset(at), PAGE).await {
+                    Err(blockstore::Error::Damaged { .. }) => {
+                        self.0.get(&at).into_iter().for_each(|page| image.add(at, page));
+                    }
+                    read => {
+                        image.add(at, &read.map_err(|error| Error::Refused(error.to_string()))?);
+                    }
+                }
+            }
+        }
+        Ok(image)
     }
 
     fn add(&mut self, offset: u64, bytes: &Bytes) {

@@ -20,7 +20,7 @@ use client::{
 };
 use fs::{Caller, path};
 
-use super::{Drill, Image, PRIMARY, Past, STANDBY};
+use super::{Drill, Image, PRIMARY, STANDBY};
 use crate::targets::cluster::{check::backups, events};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -117,11 +117,13 @@ impl Drill {
         let catalog = site.0.catalog().await?;
         let volume = site.0.volume().handle;
         let snapshot = client::find_snapshot(&catalog, volume, &backup.summary.snapshot.name)?;
-        // The backup has an intact copy of a block that has rotted since the last one.
-        let expected = image_of(&site.0, snapshot).await.ok();
-        let violation = match (&stored, expected) {
-            (Err(error), _) => Some(format!("new backup {}: {error}", backup.id)),
-            (Ok(stored), expected) => expected.and_then(|it| it.difference(stored)),
+        // The backup lacks a page that has rotted, or has it from the last one.
+        let violation = match &stored {
+            Err(error) => Some(format!("new backup {}: {error}", backup.id)),
+            Ok(stored) => {
+                let expected = stored.overlaid_with(&site.0, snapshot).await;
+                expected.ok().and_then(|it| it.difference(stored))
+            }
         };
         self.verdicts.push((backups::INTACT, violation));
         self.backups.insert(backup.id, (stored.unwrap_or_default(), past.unwrap_or_default()));
@@ -175,6 +177,7 @@ impl Drill {
     async fn prune(&mut self) -> Outcome {
         let (repository, mut request) = (self.repository(), PruneRequest::default());
         request.retention.last = self.rng.between(1, 4) as u32;
+        let before = repository.list().await.map_err(failure)?.backups;
         let session = repository.begin_prune(TIMEOUT).await.map_err(failure)?;
         let pruned = session.prune(&request, &Meter::default()).await;
         session.close().await;
@@ -186,9 +189,12 @@ impl Drill {
             self.verdicts
                 .push((backups::INTACT, found.map_or_else(Some, |it| it.difference(expected))));
         }
-        let kept: Vec<&Past> = pruned.kept.iter().map(|it| &self.backups[&it.id].1).collect();
         for id in pruned.removed {
-            let is_continued = kept.iter().any(|past| past.starts_with(&self.backups[&id].1));
+            let is_complete = |it: &Backup| it.summary.unreadable_bytes == 0;
+            let was_complete = before.iter().any(|it| it.id == id && is_complete(it));
+            let mut kept = pruned.kept.iter().filter(|it| is_complete(it) || !was_complete);
+            let is_continued =
+                kept.any(|it| self.backups[&it.id].1.starts_with(&self.backups[&id].1));
             let violation = format!("no later state of backup {id} is kept");
             self.verdicts.push((backups::RETAINED, (!is_continued).then_some(violation)));
         }
