@@ -75,7 +75,7 @@ STEPS = {
     "mounted": MOUNTED,
     "old-kernel": MOUNTED,
     "demo": Needs((fuse,), "fuse3"),
-    "readme": Needs((fuse,), "borgbackup fuse3 libnbd-bin qemu-utils restic xz-utils"),
+    "readme": Needs((fuse,), "acl borgbackup fuse3 libnbd-bin qemu-utils restic rsync xz-utils"),
     "package": cluster("dpkg-dev lintian man-db systemd"),
     "s3-guide": cluster("openssl python3-venv", S3_CLIENTS),
     "s3": cluster("chromium openssl python3-venv", S3_CLIENTS),
