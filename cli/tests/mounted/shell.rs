@@ -41,8 +41,8 @@ pub(crate) fn sh(cluster: &Cluster, script: &str) -> String {
 /// Returns a command that runs `script` in a private mount namespace. The namespace first drops its
 /// copies of other tests' mounts, which would keep those mounted.
 ///
-/// Until then it can delay another test's unmount. Tests that call this have names that start with
-/// `namespace_`, so that a test runner can run them alone.
+/// Until then it can delay another test's unmount, unless `scripts/testing/isolate` has given each
+/// test its own mounts.
 pub(crate) fn in_namespace(cluster: &Cluster, script: &str) -> &'static str {
     let drop_copies = r#"for m in $(findmnt -rno TARGET,FSTYPE | awk '/ fuse/ {print $1}'); do
         case $m in $PWD/*) ;; *) umount -lc $m 2> /dev/null || true ;; esac; done"#;

@@ -191,7 +191,8 @@ impl Runner {
 
     /// Like [`Runner::run`], but callable from any thread.
     ///
-    /// A panic in the operation fails only that request: dropping the reply sends `EIO`.
+    /// A panic in the operation aborts a `plumeria` daemon, through its panic hook. In a program
+    /// without such a hook, the panic drops the reply, which sends `EIO`.
     pub(crate) fn start<T: Response>(
         &self,
         fs: &Arc<impl FileSystem>,
