@@ -20,6 +20,9 @@ use crate::workers;
 
 /// How long a session that a revert or a deletion has stopped may take to close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A worker that stops has synced every result, so it need not wait out an outage. Its supervisor would
+/// kill it a little later.
+const MAX_WRITE_BACK_TIME: Duration = Duration::from_secs(15);
 /// The pause before the first attempt to reconnect. A repair that has ended the worker's session
 /// needs that time to lock the volume.
 const MIN_RECONNECT_DELAY: Duration = Duration::from_secs(2);
@@ -92,7 +95,14 @@ impl OwnConnection {
         let (world, timeout) = (&self.world, self.timeout);
         if connection.fs().wait_until_failed().now_or_never().is_none() {
             connection.fs().stop_waiting();
-            return Ok(connection.close(world, timeout).await?);
+            let give_up_at = world.clock.now() + MAX_WRITE_BACK_TIME;
+            return match connection.close(world, timeout.min(MAX_WRITE_BACK_TIME)).await {
+                Err(error) if world.clock.now() >= give_up_at => {
+                    tracing::warn!(%error, "the cluster will recover the worker's session");
+                    Ok(())
+                }
+                closed => Ok(closed?),
+            };
         }
         connection.wait_until_failed(world, CLOSE_TIMEOUT).await;
         connection.abandon();
