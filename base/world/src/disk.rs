@@ -323,6 +323,12 @@ pub trait Disk: Send + Sync {
     fn private(&self) -> Option<Arc<dyn Disk>> {
         None
     }
+    /// No part of the API. A view of this disk on which the files and directories that root creates get
+    /// the owner of the directory above them. `None` if the disk has no owners.
+    #[doc(hidden)]
+    fn keeping_owners(&self) -> Option<Arc<dyn Disk>> {
+        None
+    }
     /// Creates a directory that only the owner can access, and its missing parents. In an existing
     /// directory, group and others lose access to `entries` and their contents. They lose access
     /// to the directory itself unless it is sticky or holds anything else, since a configuration

@@ -2,6 +2,7 @@
 
 pub mod background;
 pub mod hex;
+pub mod notes;
 pub mod testing;
 
 use std::{
@@ -38,6 +39,13 @@ pub mod procfs {
         IdMap, Memory, Stat, Status, Task, available_memory, descriptor_path, has_own_ids, path,
         process_ids, text,
     };
+}
+
+/// The same world, for the files of a node: what root creates there belongs to the directory's owner.
+#[must_use]
+pub fn keeping_owners(world: &crate::World) -> crate::World {
+    let disk = world.disk.keeping_owners().unwrap_or_else(|| std::sync::Arc::clone(&world.disk));
+    crate::World { disk, ..world.clone() }
 }
 
 /// Identifies this boot of the machine. The text ends with a line break.

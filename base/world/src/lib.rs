@@ -76,7 +76,7 @@ impl World {
         Self {
             clock: Arc::new(real::clock::RealClock),
             net: Arc::new(real::net::RealNet::default()),
-            disk: Arc::new(real::disk::RealDisk { private: false }),
+            disk: Arc::new(real::disk::RealDisk::default()),
             tasks: Arc::new(real::task::RealTasks::current()),
             dice: Arc::new(real::rng::RealRng),
         }

@@ -14,6 +14,7 @@ pub(crate) mod disk;
 pub mod heap;
 pub(crate) mod known_hosts;
 pub(crate) mod net;
+mod owner;
 mod private;
 pub(crate) mod process;
 mod resident;

@@ -61,7 +61,7 @@ pub(crate) async fn store(
 ) -> std::io::Result<()> {
     let mut bytes = serde_json::to_vec_pretty(&Contents { cluster, coordinators })?;
     bytes.push(b'\n');
-    let disk = world.disk.clone();
+    let disk = world::internal::keeping_owners(world).disk;
     let replace = move || {
         let is_own = |old: &[u8]| old.is_empty() || serde_json::from_slice::<Contents>(old).is_ok();
         match disk.read(&file) {

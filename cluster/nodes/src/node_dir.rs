@@ -19,7 +19,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 use wire::{NodeId, auth::Grant};
-use world::{File, OpenMode, World};
+use world::{Disk, File, OpenMode, World};
 
 use crate::{
     error::Error,
@@ -65,7 +65,10 @@ impl NodeSettings {
 /// A node directory.
 #[derive(Clone)]
 pub struct NodeDir {
+    /// What root creates in the directory belongs to its owner.
     world: World,
+    /// The directory itself belongs to whoever creates it.
+    plain_disk: Arc<dyn Disk>,
     path: PathBuf,
 }
 
@@ -73,7 +76,11 @@ impl NodeDir {
     /// Refers to the directory at `path`, which need not exist.
     #[must_use]
     pub fn new(world: &World, path: &Path) -> Self {
-        Self { world: world.clone(), path: path.to_owned() }
+        Self {
+            world: world::internal::keeping_owners(world),
+            plain_disk: Arc::clone(&world.disk),
+            path: path.to_owned(),
+        }
     }
 
     /// The path of the directory.
@@ -161,7 +168,7 @@ impl NodeDir {
     /// # Errors
     /// [`Error::Refused`] if another process holds the lock.
     pub fn lock(&self) -> Result<Arc<dyn File>, Error> {
-        self.world.disk.create_dir_all(&self.path).map_err(Error::io("create", &self.path))?;
+        self.plain_disk.create_dir_all(&self.path).map_err(Error::io("create", &self.path))?;
         self.try_lock(LOCK_FILE)?.ok_or_else(|| {
             Error::Refused(format!(
                 "{} is in use by another `plumeria run`, `init` or `join`: stop that one first",

@@ -13,7 +13,7 @@ use wire::{
     pki::{Authority, CertificateInfo, NodeKey, ca_fingerprint},
     tls::{CA_FILE, CERTIFICATE_FILE, Credentials, KEY_FILE, Mode, Pems},
 };
-use world::{Address, File, OpenMode, World};
+use world::{Address, Disk, File, OpenMode, World};
 
 pub(crate) use self::ca::Issuer;
 use crate::error::Error;
@@ -30,7 +30,10 @@ const LOCK_FILE: &str = "lock";
 /// The `dir` of a `[tls]` table. Its files are private to their owner and are replaced atomically.
 #[derive(Clone)]
 pub struct TlsDir {
+    /// What root creates in the directory belongs to its owner.
     world: World,
+    /// Creates the directory itself. Root's new CA must not belong to the owner of the place.
+    plain_disk: Arc<dyn Disk>,
     path: PathBuf,
 }
 
@@ -38,7 +41,9 @@ impl TlsDir {
     /// Refers to the directory at `path`, which need not exist.
     #[must_use]
     pub fn new(world: &World, path: &Path) -> Self {
-        Self { world: world.with_private_files(), path: path.to_owned() }
+        let world = world.with_private_files();
+        let plain_disk = Arc::clone(&world.disk);
+        Self { world: world::internal::keeping_owners(&world), plain_disk, path: path.to_owned() }
     }
 
     /// The path of the directory.
@@ -229,7 +234,9 @@ impl TlsDir {
     fn write(&self, name: &str, text: &str) -> Result<(), Error> {
         let (disk, path) = (&self.world.disk, self.path.join(name));
         if !disk.exists(&self.path) {
-            disk.create_private_dir(&self.path, &[]).map_err(Error::io("create", &self.path))?;
+            self.plain_disk
+                .create_private_dir(&self.path, &[])
+                .map_err(Error::io("create", &self.path))?;
         }
         disk.replace(&path, text.as_bytes()).map_err(Error::io("write", &path))
     }

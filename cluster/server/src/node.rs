@@ -2,6 +2,7 @@
 //! its removal.
 
 pub mod maintenance;
+pub(crate) mod ownership;
 pub mod removal;
 pub mod replace_disk;
 pub mod servers;

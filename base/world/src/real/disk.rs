@@ -17,20 +17,37 @@ use std::{
 use rustix::fs::{Advice, FallocateFlags, FlockOperation, fadvise, fallocate, flock, statvfs};
 use rustix::io::{ReadWriteFlags, preadv2, retry_on_intr};
 
-use super::{descriptors, direct, private, sharing::Membership, temporary, used_files, user};
+use super::{
+    descriptors, direct, owner, private, sharing::Membership, temporary, used_files, user,
+};
 use crate::disk::{
     Disk, File, FileKind, Metadata, OpenMode, Sharers, Space, read_whole, replace_by_rename,
     write_cached,
 };
 
+#[derive(Clone, Copy, Default)]
 pub(crate) struct RealDisk {
     /// New files and directories give no access to group and others.
     pub(crate) private: bool,
+    /// See [`Disk::keeping_owners`].
+    pub(crate) keeps_owners: bool,
 }
 
 impl RealDisk {
-    fn mode(&self, default_mode: u32) -> u32 {
+    fn mode(self, default_mode: u32) -> u32 {
         if self.private { default_mode & 0o700 } else { default_mode }
+    }
+
+    fn pass_on(self, file: &fs::File, path: &Path) -> io::Result<()> {
+        if self.keeps_owners { owner::inherit(file, path) } else { Ok(()) }
+    }
+
+    /// Runs `create`, and passes on the directories that it has made for `path`, from the top down.
+    fn create_dirs(self, path: &Path, create: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let is_missing = |it: &&Path| self.keeps_owners && it.file_name().is_some() && !it.exists();
+        let missing: Vec<&Path> = path.ancestors().take_while(is_missing).collect();
+        create()?;
+        missing.into_iter().rev().try_for_each(|it| self.pass_on(&fs::File::open(it)?, it))
     }
 }
 
@@ -60,12 +77,17 @@ impl Disk for RealDisk {
             }
         }
         let file = options.open(path)?;
+        if matches!(mode, OpenMode::Create | OpenMode::CreateNew) {
+            self.pass_on(&file, path)?;
+        }
         used_files::add(path);
         Ok(Arc::new(RealFile::new(file)))
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        fs::DirBuilder::new().recursive(true).mode(self.mode(0o777)).create(path)
+        self.create_dirs(path, || {
+            fs::DirBuilder::new().recursive(true).mode(self.mode(0o777)).create(path)
+        })
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<PathBuf>> {
@@ -154,11 +176,15 @@ impl Disk for RealDisk {
     }
 
     fn private(&self) -> Option<Arc<dyn Disk>> {
-        Some(Arc::new(Self { private: true }))
+        Some(Arc::new(Self { private: true, ..*self }))
+    }
+
+    fn keeping_owners(&self) -> Option<Arc<dyn Disk>> {
+        Some(Arc::new(Self { keeps_owners: true, ..*self }))
     }
 
     fn create_private_dir(&self, path: &Path, entries: &[&str]) -> io::Result<()> {
-        private::create_dir(path, entries)
+        self.create_dirs(path, || private::create_dir(path, entries))
     }
 
     // Deprecated alias.
@@ -172,6 +198,7 @@ impl Disk for RealDisk {
 
     fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         let (file, temp_path) = temporary::open(path, self.mode(0o666))?;
+        self.pass_on(&file, &temp_path)?;
         replace_by_rename(self, (&RealFile::new(file), &temp_path), path, bytes)
     }
 }

@@ -165,7 +165,7 @@ fn store(file: &Path, name: &str, sockets: Vec<SocketAddr>) -> io::Result<()> {
     for (name, sockets) in hosts {
         lines.extend(sockets.iter().map(|socket| format!("{} {name}\n", socket.ip())));
     }
-    RealDisk { private: false }.replace(file, lines.concat().as_bytes())
+    RealDisk { private: false, keeps_owners: true }.replace(file, lines.concat().as_bytes())
 }
 
 #[cfg(test)]

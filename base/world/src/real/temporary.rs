@@ -45,7 +45,7 @@ fn is_at(file: &fs::File, path: &Path) -> io::Result<bool> {
 mod tests {
     use crate::{Disk as _, real::disk::RealDisk};
 
-    const DISK: RealDisk = RealDisk { private: false };
+    const DISK: RealDisk = RealDisk { private: false, keeps_owners: false };
 
     #[test]
     #[ignore = "part of the search"]

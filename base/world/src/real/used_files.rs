@@ -79,7 +79,7 @@ mod tests {
 
     #[test]
     fn only_deletions_by_others_count() {
-        let (dir, disk) = (tempfile::tempdir().unwrap(), RealDisk { private: false });
+        let (dir, disk) = (tempfile::tempdir().unwrap(), RealDisk::default());
         let watch = UsedFiles::watch(dir.path().to_owned());
         let [kept, removed] = ["kept", "removed"].map(|name| dir.path().join(name));
         disk.replace(&kept, b"").unwrap();

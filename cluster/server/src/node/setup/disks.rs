@@ -27,6 +27,7 @@ use super::{files, plan, preflight};
 use crate::{
     admin::{self, Connect as _},
     dev::datadir,
+    node::ownership::give_empty_disk,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -186,6 +187,7 @@ impl<'a> Disks<'a> {
         let used = plan::used_disk(self.world, path, ClusterId(client.cluster));
         if used.is_none() {
             preflight::check_disk(self.world, path)?;
+            give_empty_disk(&self.dir, path)?;
         }
         preflight::check_differs(path, &settings.disks)?;
         let servers = admin::servers(self.world, &client, self.timeout).await?;
@@ -253,6 +255,7 @@ impl<'a> Disks<'a> {
         if DiskLabel::read(self.world, &disk.path).is_some() {
             return Ok(());
         }
+        give_empty_disk(&self.dir, &disk.path)?;
         // The supervisor ends its pause before a restart when the file changes.
         let file = self.dir.role_file(&Grant::Block(NodeId(disk.server.0))).unwrap_or_default();
         let touched = std::fs::File::open(&file).and_then(|it| it.set_modified(SystemTime::now()));
