@@ -41,7 +41,10 @@ pub mod internal {
             glob::{alternatives as glob_alternatives, matches as glob_matches},
             links::Mounts,
         },
-        protocol::spec::mounts::set_mounts,
+        protocol::{
+            query::{ListedJob, find_job, finished_jobs, running_jobs},
+            spec::mounts::set_mounts,
+        },
     };
 }
 

@@ -77,3 +77,13 @@ fn mrjob_runs_steps_and_reports_counters_and_failures() {
         sed -n '/Probable cause/,$p' error | grep 'ValueError: found the poison'"#;
     run(&format!("bin='{}'{script}", bin.display()));
 }
+
+#[test]
+fn users_share_a_root() {
+    run(r#"
+        mkdir -m 1777 mnt/shared; cp $P program; ./program hadoop setup mnt/shared common
+        for user in 5001 5002; do
+            setpriv --reuid $user --regid $user --clear-groups common/bin/hadoop fs -mkdir -p hdfs:///user/$user/tmp
+        done
+        [ "$(stat -c %u mnt/shared/user/* | xargs)" = '5001 5002' ]"#);
+}

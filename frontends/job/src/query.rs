@@ -7,7 +7,10 @@ use client::{
     failure::{Failure, Kind, Outcome},
     remote::Remote,
 };
-use mapreduce::{JobInfo, Peers, WorkerAddress};
+use mapreduce::{
+    JobInfo, Peers, WorkerAddress,
+    internal::{find_job, finished_jobs, running_jobs},
+};
 use wire::rights::MAIN_VOLUME;
 use world::World;
 
@@ -43,13 +46,16 @@ pub(crate) async fn ask_workers(
     let peers = &Peers::new(world, Some(Remote::new(world, client, wire::Role::Tool, 0)?.me));
     let failure = |error| Failure::from_error(error_kind(&error), error);
     let jobs = match &query {
-        Query::Running => mapreduce::jobs(peers, workers).await,
-        Query::History => mapreduce::history(peers, workers).await,
+        Query::Running => running_jobs(peers, workers).await,
+        Query::History => finished_jobs(peers, workers).await,
         Query::Status(name) | Query::Kill(name) | Query::Logs(name) => {
-            mapreduce::find(peers, workers, name).await.map(|job| vec![job])
+            find_job(peers, workers, name).await.map(|job| vec![job])
         }
     };
-    let mut answer = Answer { jobs: jobs.map_err(failure)?, logs: Vec::new() };
+    let jobs = jobs.map_err(failure)?;
+    let uids = jobs.iter().filter_map(|job| Some((job.info.id, job.uid?))).collect();
+    let jobs = jobs.into_iter().map(|job| job.info).collect();
+    let mut answer = Answer { jobs, logs: Vec::new(), uids };
     let (Query::Kill(_) | Query::Logs(_), [job]) = (&query, answer.jobs.as_slice()) else {
         return Ok(answer);
     };

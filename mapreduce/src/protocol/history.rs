@@ -182,10 +182,19 @@ impl Reader {
     }
 }
 
+/// A job's status as workers and the history have it.
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+pub(crate) struct Stored<V> {
+    #[serde(flatten)]
+    pub(crate) view: V,
+    /// The job's user. Releases up to 0.4.0 record none.
+    pub(crate) uid: Option<u32>,
+}
+
 /// Encodes a job status for workers and the history. An oversized status is shrunk by truncating
 /// its messages and finally dropping its counters.
-pub(crate) fn encode_status(view: &JobStatus) -> Vec<u8> {
-    let encode = |view: &JobStatus| serde_json::to_vec(view).unwrap_or_default();
+pub(crate) fn encode_status(view: &JobStatus, uid: Option<u32>) -> Vec<u8> {
+    let encode = |view: &JobStatus| serde_json::to_vec(&Stored { view, uid }).unwrap_or_default();
     let mut text = encode(view);
     if text.len() as u64 <= MAX_STATUS_BYTES {
         return text;
@@ -236,12 +245,15 @@ mod tests {
             view
         };
         for (skip, other) in [(0, 0), (1000, 0), (1000, 2000), (0, 5000)] {
-            let text = encode_status(&view(skip, other));
+            let text = encode_status(&view(skip, other), None);
             assert!(text.len() as u64 <= MAX_STATUS_BYTES, "{skip} {other}: {}", text.len());
             let decoded: JobStatus = serde_json::from_slice(&text).unwrap();
             assert_eq!((decoded.id.as_str(), decoded.skips.len()), ("1", 1000));
         }
         let small = view(10, 10);
-        assert_eq!(serde_json::from_slice::<JobStatus>(&encode_status(&small)).unwrap(), small);
+        assert_eq!(
+            serde_json::from_slice::<JobStatus>(&encode_status(&small, Some(7))).unwrap(),
+            small
+        );
     }
 }

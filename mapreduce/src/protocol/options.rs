@@ -19,7 +19,7 @@ use super::{
 use crate::{data::input::record::RecordFormat, error::Error};
 pub use arguments::USAGE;
 use arguments::usage;
-use programs::ship_program;
+use programs::{default_name, ship_program};
 
 const MIB: u64 = 1 << 20;
 /// Whether the mapper reads only the value of each record.
@@ -273,10 +273,11 @@ impl RawOptions {
             Some(other) => return Err(usage(format_args!("unsupported output format {other}"))),
         }
         let (records, key_value) = self.records()?;
-        let name = self.get("mapreduce.job.name").unwrap_or("streaming");
         let sort = self.size("mapreduce.task.io.sort.mb", MIB)?;
         let nested = "mapreduce.input.fileinputformat.input.dir.recursive";
         let mut programs = self.programs(key_value)?;
+        let name =
+            self.get("mapreduce.job.name").map_or_else(|| default_name(&programs), str::to_owned);
         let mut give = self.give.clone();
         let Streaming { mapper, combiner, reducer, map_debug, reduce_debug, .. } = &mut programs;
         for command in [mapper, combiner, reducer, map_debug, reduce_debug] {
@@ -285,7 +286,7 @@ impl RawOptions {
         let (skip, skip_groups) = self.skip()?;
         let encodings = programs.encodings;
         let spec = JobSpec {
-            name: name.to_owned(),
+            name,
             program: Program::Streaming(Box::new(programs)),
             inputs: self.inputs.clone(),
             output,

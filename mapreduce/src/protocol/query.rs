@@ -12,6 +12,7 @@ use super::{
     peers::{Peers, WorkerAddress},
     progress::JobStatus,
 };
+use crate::protocol::history::Stored;
 use crate::{error::Error, proto::JobRow};
 
 /// A running or finished job, as reported by the workers.
@@ -40,13 +41,44 @@ pub struct Log {
 
 impl From<JobRow> for JobInfo {
     fn from(row: JobRow) -> Self {
-        Self {
-            id: row.job,
-            view: serde_json::from_slice(&row.view).unwrap_or_default(),
-            over: row.over,
-            age: Duration::from_millis(row.age_ms),
-        }
+        ListedJob::from(row).info
     }
+}
+
+impl From<JobRow> for ListedJob {
+    fn from(row: JobRow) -> Self {
+        let Stored { view, uid } = serde_json::from_slice(&row.view).unwrap_or_default();
+        let age = Duration::from_millis(row.age_ms);
+        Self { info: JobInfo { id: row.job, view, over: row.over, age }, uid }
+    }
+}
+
+/// A job with its user.
+#[derive(Clone, Debug)]
+pub struct ListedJob {
+    /// The job.
+    pub info: JobInfo,
+    /// `None` if a release up to 0.4.0 has run it.
+    pub uid: Option<u32>,
+}
+
+impl ListedJob {
+    /// When the job was submitted, if this was listed at `now`. Both are in seconds since 1970.
+    #[must_use]
+    pub fn started(&self, now: i64) -> i64 {
+        let since = self.info.age.saturating_add(self.info.view.progress.elapsed);
+        now.saturating_sub_unsigned(since.as_secs())
+    }
+
+    /// Whether it has failed because a user has killed it.
+    #[must_use]
+    pub fn is_killed(&self) -> bool {
+        self.info.view.reason == Error::Killed.to_string()
+    }
+}
+
+fn infos(jobs: Vec<ListedJob>) -> Vec<JobInfo> {
+    jobs.into_iter().map(|job| job.info).collect()
 }
 
 fn no_workers(workers: &[WorkerAddress]) -> Error {
@@ -59,17 +91,28 @@ fn no_workers(workers: &[WorkerAddress]) -> Error {
 /// # Errors
 /// [`Error::NoWorkers`] if no worker replies.
 pub async fn jobs(peers: &Peers, workers: &[WorkerAddress]) -> Result<Vec<JobInfo>, Error> {
-    let mut known: BTreeMap<u64, JobInfo> = BTreeMap::new();
+    running_jobs(peers, workers).await.map(infos)
+}
+
+/// See [`jobs`].
+///
+/// # Errors
+/// As there.
+pub async fn running_jobs(
+    peers: &Peers,
+    workers: &[WorkerAddress],
+) -> Result<Vec<ListedJob>, Error> {
+    let mut known: BTreeMap<u64, ListedJob> = BTreeMap::new();
     let mut answered = false;
     for place in workers {
         let Ok(service) = peers.get(place) else { continue };
         let Ok(reply) = service.jobs(false).await else { continue };
         answered = true;
-        for info in reply.jobs.into_iter().map(JobInfo::from) {
+        for job in reply.jobs.into_iter().map(ListedJob::from) {
             // The most recent status wins.
-            let entry = known.entry(info.id).or_insert_with(|| info.clone());
-            if info.age < entry.age {
-                *entry = info;
+            let entry = known.entry(job.info.id).or_insert_with(|| job.clone());
+            if job.info.age < entry.info.age {
+                *entry = job;
             }
         }
     }
@@ -81,10 +124,21 @@ pub async fn jobs(peers: &Peers, workers: &[WorkerAddress]) -> Result<Vec<JobInf
 /// # Errors
 /// [`Error::NoWorkers`] if no worker replies.
 pub async fn history(peers: &Peers, workers: &[WorkerAddress]) -> Result<Vec<JobInfo>, Error> {
+    finished_jobs(peers, workers).await.map(infos)
+}
+
+/// See [`history`].
+///
+/// # Errors
+/// As there.
+pub async fn finished_jobs(
+    peers: &Peers,
+    workers: &[WorkerAddress],
+) -> Result<Vec<ListedJob>, Error> {
     for place in workers {
         let Ok(service) = peers.get(place) else { continue };
         if let Ok(reply) = service.jobs(true).await {
-            return Ok(reply.jobs.into_iter().map(JobInfo::from).collect());
+            return Ok(reply.jobs.into_iter().map(ListedJob::from).collect());
         }
     }
     Err(no_workers(workers))
@@ -96,12 +150,30 @@ pub async fn history(peers: &Peers, workers: &[WorkerAddress]) -> Result<Vec<Job
 /// # Errors
 /// [`Error::NoJob`] unless exactly one job matches, or [`Error::NoWorkers`].
 pub async fn find(peers: &Peers, workers: &[WorkerAddress], name: &str) -> Result<JobInfo, Error> {
+    find_job(peers, workers, name).await.map(|job| job.info)
+}
+
+/// See [`find`].
+///
+/// # Errors
+/// As there.
+pub async fn find_job(
+    peers: &Peers,
+    workers: &[WorkerAddress],
+    name: &str,
+) -> Result<ListedJob, Error> {
     let digits = name.trim_start_matches("job_").trim_end_matches("_0001");
-    let mut all = history(peers, workers).await?;
-    let finished: BTreeSet<_> = all.iter().map(|job| job.id).collect();
+    let mut all = finished_jobs(peers, workers).await?;
+    let finished: BTreeSet<_> = all.iter().map(|job| job.info.id).collect();
     // The history overrides a worker that still lists the job as running.
-    all.extend(jobs(peers, workers).await?.into_iter().filter(|job| !finished.contains(&job.id)));
-    let mut matching = all.into_iter().filter(|job| format!("{:016x}", job.id).starts_with(digits));
+    all.extend(
+        running_jobs(peers, workers)
+            .await?
+            .into_iter()
+            .filter(|it| !finished.contains(&it.info.id)),
+    );
+    let mut matching =
+        all.into_iter().filter(|it| format!("{:016x}", it.info.id).starts_with(digits));
     match (matching.next(), matching.next()) {
         (Some(only), None) if !digits.is_empty() => Ok(only),
         _ => Err(Error::NoJob(name.to_owned())),

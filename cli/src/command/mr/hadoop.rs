@@ -54,12 +54,24 @@ fn setup(root: &Root, home: &Path, output: Output) -> Outcome {
         std::fs::set_permissions(&script, Permissions::from_mode(0o755))
     };
     write().or_fail(Kind::Failed, cannot)?;
+    create_users_directory(root.path());
     output.line(&format!("hdfs:/// is {}. To use it, run:", root.path().display()));
     output.line(&format!("export HADOOP_HOME={}", quoted(&home)));
     output.json(
         &serde_json::json!({"root": root.path().to_string_lossy(), "home": home.to_string_lossy()}),
     );
     Ok(())
+}
+
+/// Gives `/user` the mode of the root. Otherwise the first job would create it for its user alone.
+fn create_users_directory(root: &Path) {
+    let (users, above) = (root.join("user"), root.metadata().map(|it| it.permissions()));
+    match std::fs::create_dir(&users).and_then(|()| std::fs::set_permissions(&users, above?)) {
+        Err(error) if error.kind() != std::io::ErrorKind::AlreadyExists => {
+            tracing::warn!("cannot create {}: {error}", users.display());
+        }
+        _ => {}
+    }
 }
 
 /// Quotes any bytes for a POSIX shell.

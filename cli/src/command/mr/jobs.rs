@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
-use client::{config::Client, failure::Outcome};
+use client::{config::Client, failure::Outcome, format_time};
 use job::query::{self, Answer, Query};
-use mapreduce::{JobInfo, Log};
-use serde_json::json;
-use world::World;
+use mapreduce::{JobInfo, Log, internal::ListedJob};
+use serde_json::{Value, json};
+use world::{World, internal::user_name};
 
 use crate::{
     args::Mr,
+    local_time,
     output::{self, Output},
 };
 
@@ -22,28 +23,52 @@ pub(super) async fn run(world: &World, command: &Mr, timeout: Duration, output: 
         Mr::Logs(name) => (Client::find(&name.cluster)?, Query::Logs(name.job.clone())),
         Mr::Run(_) | Mr::Streaming(_) => return Ok(()),
     };
-    let Answer { jobs, logs, .. } = query::run(world, &client, query, timeout).await?;
+    let Answer { jobs, logs, uids, .. } = query::run(world, &client, query, timeout).await?;
+    let with_user = |info: JobInfo| ListedJob { uid: uids.get(&info.id).copied(), info };
+    let jobs: Vec<ListedJob> = jobs.into_iter().map(with_user).collect();
+    let now = world.clock.wall().seconds;
     match (command, jobs.first()) {
-        (Mr::Status(_), Some(job)) => status(job, output),
-        (Mr::Kill(_), Some(job)) => {
+        (Mr::Status(_), Some(job)) => status(job, now, output),
+        (Mr::Kill(_), Some(ListedJob { info: job, .. })) => {
             output.line(&format!("killing job {:016x}", job.id));
             output.json(&json!({ "job": format!("{:016x}", job.id), "killed": true }));
         }
         (Mr::Logs(_), _) => print_logs(&logs, output),
-        _ => list(jobs, matches!(command, Mr::History(_)), output),
+        _ => list(jobs, matches!(command, Mr::History(_)), now, output),
     }
     Ok(())
 }
 
-fn list(mut jobs: Vec<JobInfo>, finished: bool, output: Output) {
+fn phase(job: &ListedJob) -> &'static str {
+    if job.is_killed() { "killed" } else { job.info.view.progress.phase.name() }
+}
+
+fn user(job: &ListedJob) -> String {
+    job.uid.map_or_else(|| "-".to_owned(), |uid| user_name(uid).unwrap_or_else(|| uid.to_string()))
+}
+
+fn to_json(job: &ListedJob, now: i64) -> Value {
+    json!({
+        "job": format!("{:016x}", job.info.id),
+        "over": job.info.over,
+        "view": job.info.view,
+        "uid": job.uid,
+        "started": format_time(job.started(now)),
+        "killed": job.is_killed(),
+    })
+}
+
+fn list(mut jobs: Vec<ListedJob>, finished: bool, now: i64, output: Output) {
     // Newest first.
-    jobs.sort_by_key(|job| job.age);
-    let row = |job: &JobInfo| {
-        let progress = &job.view.progress;
+    jobs.sort_by_key(|job| job.info.age);
+    let row = |listed: &ListedJob| {
+        let (job, progress) = (&listed.info, &listed.info.view.progress);
         let mut row = vec![
             format!("{:016x}", job.id),
             job.view.name.clone(),
-            progress.phase.name().to_owned(),
+            user(listed),
+            local_time::format(listed.started(now)),
+            phase(listed).to_owned(),
             format!("{}/{}", progress.maps.0, progress.maps.1),
             format!("{}/{}", progress.reduces.0, progress.reduces.1),
             output::bytes(progress.bytes.0),
@@ -55,24 +80,24 @@ fn list(mut jobs: Vec<JobInfo>, finished: bool, output: Output) {
         row.extend(finished.then(|| reason.to_owned()));
         row
     };
-    let mut header = vec!["job", "name", "phase", "maps", "reduces", "read", "time", "output"];
+    let mut header = vec![
+        "job", "name", "user", "started", "phase", "maps", "reduces", "read", "time", "output",
+    ];
     header.extend(finished.then_some("failure reason"));
     output.table(&header, jobs.iter().map(row).collect());
-    let value = |job: &JobInfo| {
-        json!({
-            "job": format!("{:016x}", job.id),
-            "over": job.over,
-            "age_seconds": job.age.as_secs_f64(),
-            "view": job.view,
-        })
+    let value = |job: &ListedJob| {
+        let mut json = to_json(job, now);
+        json["age_seconds"] = job.info.age.as_secs_f64().into();
+        json
     };
     output.json(&jobs.iter().map(value).collect());
 }
 
-fn status(job: &JobInfo, output: Output) {
-    let view = &job.view;
+fn status(job: &ListedJob, now: i64, output: Output) {
+    let view = &job.info.view;
     let progress = &view.progress;
-    output.heading(&format!("{:016x} {} ({})", job.id, view.name, progress.phase.name()));
+    output.heading(&format!("{:016x} {} ({})", job.info.id, view.name, phase(job)));
+    output.line(&format!("started by {} at {}", user(job), local_time::format(job.started(now))));
     if !view.reason.is_empty() {
         output.line(&format!("failure reason: {}", view.reason));
     }
@@ -120,9 +145,7 @@ fn status(job: &JobInfo, output: Output) {
     for (group, name, value) in view.counters.iter() {
         output.line(&format!("  {group}: {name}={value}"));
     }
-    output.json(&json!({
-        "job": format!("{:016x}", job.id), "over": job.over, "view": view,
-    }));
+    output.json(&to_json(job, now));
 }
 
 fn print_logs(logs: &[Log], output: Output) {

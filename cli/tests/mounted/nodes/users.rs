@@ -56,6 +56,10 @@ fn users_run_jobs_and_read_quotas_without_the_key() {
     as_user(&cluster, &format!("as 1001 mr kill mnt {id}"));
     assert!(!submitter.succeeds());
     wait_until("the job's end", || as_user(&cluster, "as 1002 mr history mnt").contains("slow"));
+    let listed = as_user(&cluster, "as 1002 mr history mnt --json");
+    let slow = &serde_json::from_str::<serde_json::Value>(&listed).unwrap()[0];
+    assert_eq!((&slow["uid"], &slow["killed"]), (&1001.into(), &true.into()), "{slow}");
+    as_user(&cluster, "as 1002 mr history mnt | grep -E 'slow +[^ -]+ +[-0-9]{10} .* killed'");
     assert_fails(&cluster, &format!("as 1002 mr logs mnt {id}"), 1, "belongs to another user");
     as_user(&cluster, &format!("as 1001 mr logs mnt {id}"));
 
@@ -93,4 +97,17 @@ fn node_with_volumes_gets_commands_that_work() {
         assert!(error.contains("may not") && error.lines().count() == 1, "{command}: {error}");
         assert_eq!(output.status.code(), Some(1), "{command}");
     }
+}
+
+#[test]
+fn roots_commands_keep_the_owner_of_a_node() {
+    let mut cluster = Machines::new();
+    cluster.init("a", &["--replicas", "1", "--no-worker"]);
+    cluster.start("a");
+    cluster.join("b", 2, &cluster.token("a", "block", 1));
+    sh(
+        &cluster,
+        "chown -R 1001:1002 b; mkdir disk; $P cert renew b; $P disk add b disk; $P status b >/dev/null || true
+         [ -z \"$(find b disk ! -uid 1001 -o ! -gid 1002 | tee /dev/stderr)\" ]",
+    );
 }

@@ -60,6 +60,10 @@ pub struct Answer {
     pub jobs: Vec<JobInfo>,
     /// The logs, if they were asked for.
     pub logs: Vec<Log>,
+    /// The user of each job, if that is known.
+    #[serde(default)]
+    #[doc(hidden)]
+    pub uids: std::collections::BTreeMap<u64, u32>,
 }
 
 /// A message of the proxy. One of the last three ends the connection.

@@ -193,20 +193,21 @@ impl Takeover<'_> {
             progress: Progress { phase: Phase::Failed, ..Progress::default() },
             ..JobStatus::default()
         };
-        let mut workers = Vec::new();
+        let (mut workers, mut uid) = (Vec::new(), None);
         if let Some((Begin { spec, splits, .. }, machine)) = replica.state() {
             let spec = JobSpec::decode(spec)?;
             let (maps, reduces) = machine.scheduler.counts();
             view.progress.maps = (maps, splits.len() as u32);
             view.progress.reduces = (reduces, spec.reduces);
-            view.name = spec.name;
+            (view.name, uid) = (spec.name, Some(spec.user.uid));
             view.counters = machine.counters();
             view.failures = machine.failures().cloned().collect();
             view.lost = machine.lost().cloned().collect();
             workers.extend(machine.workers().iter().cloned().map(WorkerAddress));
         }
         let history = History::new(self.world, &self.cluster.files);
-        if let Err(error) = history.save_status(self.job, history::encode_status(&view)).await {
+        if let Err(error) = history.save_status(self.job, history::encode_status(&view, uid)).await
+        {
             tracing::warn!(%error, "cannot save the job to the history");
         }
         Ok(workers)

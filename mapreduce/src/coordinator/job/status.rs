@@ -136,7 +136,9 @@ impl JobDriver {
             rates: self.state.rates.clone(),
             rate_every: self.state.rate_every,
         };
-        self.state.view.send_replace(Arc::new(history::encode_status(&view)));
+        self.state
+            .view
+            .send_replace(Arc::new(history::encode_status(&view, Some(self.spec.user.uid))));
         watch.page.send_replace(view);
     }
 

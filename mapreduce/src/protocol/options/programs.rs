@@ -168,6 +168,17 @@ fn is_java_class(text: &str) -> bool {
         && class.contains(|c: char| c.is_ascii_lowercase())
 }
 
+/// Names a job after its script, or else its program. Other words may be secret.
+pub(super) fn default_name(programs: &Streaming) -> String {
+    let words = || [&programs.mapper, &programs.reducer].into_iter().flatten().flatten();
+    let is_script = |word: &&String| {
+        let extension = word.rsplit_once('.').map_or("", |(_, extension)| extension);
+        !word.contains([' ', '=']) && ["py", "rb", "pl", "R", "js", "awk"].contains(&extension)
+    };
+    let program = words().find(is_script).or(words().next()).and_then(|it| it.rsplit('/').next());
+    program.map_or_else(|| "streaming".to_owned(), |program| format!("streaming {program}"))
+}
+
 /// Makes a command run the shipped copy of its program. A program that is named by a relative path
 /// is shipped for that purpose, unless it lies inside a shipped directory or archive.
 pub(super) fn ship_program(command: &mut Option<CommandLine>, give: &mut Vec<FileToShip>) {
