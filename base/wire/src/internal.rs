@@ -6,6 +6,7 @@ use world::{Address, Time, World};
 
 pub use crate::auth::denial::is_revocation;
 pub use crate::http::{HttpOptions, serve_http};
+pub use crate::tls::explain::may_be_clock;
 use crate::{
     Error,
     bulk::{Client, Limit, Message},

@@ -13,7 +13,7 @@ mod config;
 mod credentials;
 mod detour;
 mod dial;
-mod explain;
+pub(crate) mod explain;
 mod live;
 mod net;
 mod paths;

@@ -2,6 +2,7 @@
 //! [`RemoteMap`] calls one.
 
 mod access;
+mod changes;
 mod checked;
 mod notice;
 mod remote;

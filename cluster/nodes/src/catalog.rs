@@ -27,7 +27,7 @@ pub(crate) const COUNTERS: &str = "/cluster/counters";
 const REVOKED: &str = "/cluster/revoked";
 
 /// The maximum number of records to read in one request.
-const MAX_READ_BATCH: usize = 128;
+pub(crate) const MAX_READ_BATCH: usize = 128;
 /// How often a compare-and-swap is tried.
 const MAX_ATTEMPTS: usize = 1000;
 /// How long the record of an expired token is kept, in seconds.
@@ -204,7 +204,11 @@ impl Catalog {
         Ok(records)
     }
 
-    async fn read(&self, paths: &[NodePath], what: QueryKind) -> Result<Vec<Option<Node>>, Error> {
+    pub(crate) async fn read(
+        &self,
+        paths: &[NodePath],
+        what: QueryKind,
+    ) -> Result<Vec<Option<Node>>, Error> {
         let deadline = self.world.clock.now() + self.timeout;
         let queries: Vec<Query> =
             paths.iter().map(|path| Query { path: path.clone(), what, version: None }).collect();
@@ -232,7 +236,7 @@ impl Catalog {
 /// A session that changes records.
 pub(crate) struct Writer {
     world: World,
-    clerk: Arc<Clerk>,
+    pub(crate) clerk: Arc<Clerk>,
     closed: bool,
 }
 
@@ -302,7 +306,7 @@ async fn close(clerk: &Clerk) {
     }
 }
 
-fn path_of(parent: &str, name: &str) -> Result<NodePath, Error> {
+pub(crate) fn path_of(parent: &str, name: &str) -> Result<NodePath, Error> {
     let path = NodePath::new(parent).and_then(|parent| parent.child(name));
     path.map_err(|error| Error::Invalid(format!("{name:?} is not a valid name: {error}")))
 }

@@ -23,6 +23,7 @@ mod ca_replacement;
 mod catalog;
 mod client;
 mod error;
+mod event_ring;
 #[doc(hidden)]
 pub mod fuzz;
 mod node_dir;
@@ -54,5 +55,6 @@ pub use token::{Token, TokenRecord};
 /// Items for Plumeria's own crates. They are no part of the API.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::event_ring::{EventRecord, EventRing, EventWriter, Tail};
     pub use crate::usage_reports::{store_usage_report, usage_reports};
 }

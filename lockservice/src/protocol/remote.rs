@@ -1,6 +1,7 @@
 //! The lock service over gRPC: the client stub ([`Remote`]). The server side ([`adapter`]) is in
 //! `server`.
 
+mod cluster_records;
 pub(crate) mod registry;
 mod relay;
 mod server;

@@ -36,6 +36,7 @@ impl Server {
         }
         // The lease has not run out, so the relay keeps the locks until the session's loans end.
         self.propose(Command::Expire(session), deadline).await?;
+        monitoring::note_lost_session(client.as_ref(), "it has crashed");
         monitoring::log_session(session, client, "client has crashed; ended its session");
         Ok(())
     }

@@ -70,13 +70,17 @@ impl Server {
     fn spawn_expiry(self: &Arc<Self>, sessions: Vec<SessionId>, command: Command) {
         let server = Arc::clone(self);
         self.world.spawn("lock-expire", async move {
-            for session in &sessions {
-                let client = server.client_of(*session).map(|client| monitoring::describe(&client));
+            let clients: Vec<_> = sessions.iter().map(|it| server.client_of(*it)).collect();
+            for (session, client) in sessions.iter().zip(&clients) {
+                let client = client.as_ref().map(monitoring::describe);
                 tracing::warn!(session = session.0, client, "lease expired; ending the session");
             }
             let deadline = server.world.clock.now() + server.config.lease;
             if server.propose(command, deadline).await.is_ok() {
                 server.expirations.add(sessions.len() as u64);
+                for client in &clients {
+                    monitoring::note_lost_session(client.as_ref(), "its lease has expired");
+                }
                 let mut relays = server.relays.lock();
                 for session in sessions {
                     relays.on_lease_expired(session);

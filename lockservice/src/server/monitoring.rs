@@ -1,6 +1,7 @@
 //! The server's metrics, and its log of sessions that begin and end.
 
 use metrics::{Snapshot, catalog};
+use world::internal::notes::{Topic, note};
 
 use super::Server;
 use crate::protocol::{
@@ -33,6 +34,13 @@ impl Server {
 /// For example, `mount /mnt/shared on laptop`.
 pub(super) fn describe(client: &Client) -> String {
     format!("{} on {}", client.owner, client.host)
+}
+
+/// Notes that a mount or worker has lost its session, for the reason `cause`.
+pub(super) fn note_lost_session(client: Option<&Client>, cause: &str) {
+    if let Some(client) = client.filter(|client| client.kind != Kind::Tool) {
+        note(Topic::Session, format!("{} has lost its session: {cause}", describe(client)));
+    }
 }
 
 /// Logs an event of a mount or worker. The sessions of commands are too frequent to be of interest.

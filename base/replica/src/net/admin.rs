@@ -194,6 +194,19 @@ pub(crate) fn decode_command(
     Ok((command, GroupId(group), Duration::from_millis(patience_ms).min(MAX_COMMAND_TIMEOUT)))
 }
 
+/// Describes a change of the members for the cluster's history.
+pub(crate) fn describe_change(command: &AdminCommand) -> Option<String> {
+    match command {
+        AdminCommand::Change(Change::Add { node, address }) => {
+            Some(format!("coordinator {node} ({address}) was added"))
+        }
+        AdminCommand::Change(Change::Remove(node)) => {
+            Some(format!("coordinator {node} was removed"))
+        }
+        AdminCommand::Transfer(_) => None,
+    }
+}
+
 /// Encodes a group's status.
 pub(crate) fn encode_report(status: &Status, book: &BTreeMap<NodeId, String>) -> Row {
     let nodes = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();

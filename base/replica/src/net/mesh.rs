@@ -13,6 +13,7 @@ use raft::{Body, Message, codec};
 use tokio::sync::watch;
 use tonic::{Request, Response, Status, Streaming};
 use wire::{Identity, NodeId, Role};
+use world::internal::notes::{Topic, note_change};
 use world::{Address, Task, Time, World};
 
 use crate::{
@@ -310,11 +311,16 @@ impl Peers for PeerHandler {
         if !operator {
             return Err(Status::permission_denied("only administrative tools may send commands"));
         }
+        let by = wire::principal(&request).map(|principal| principal.node);
         let (command, group, timeout) = admin::decode_command(request.into_inner())?;
+        let change = admin::describe_change(&command);
         let inbox = self.inboxes()?.0.lock().get(&group).cloned();
         let inbox = inbox.ok_or_else(|| Status::not_found(format!("there is no group {group}")))?;
         let deadline = self.world.clock.now() + timeout;
         let result = inbox.order(command, deadline).await;
+        if let Some(text) = change.filter(|_| result.is_ok()) {
+            note_change(Topic::Node, by, text);
+        }
         Ok(Response::new(
             result.map_or_else(|error| encode_failure(&error), |()| Ordered::default()),
         ))

@@ -13,6 +13,12 @@ use crate::{
 const ENABLE_TLS: &str = "add the [tls] table to the server's configuration, or set \
                           `mode = \"accept\"` here until every server has one";
 
+/// Whether the text of an error comes from a handshake that a wrong clock may have failed.
+#[must_use]
+pub fn may_be_clock(error: &str) -> bool {
+    error.contains("correct the clock")
+}
+
 pub(super) fn tls_error(error: &io::Error) -> Option<&rustls::Error> {
     error.get_ref()?.downcast_ref()
 }

@@ -4,11 +4,11 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use tonic::{Request, Response, Status};
-use world::{Time, World};
+use world::{Time, World, internal::notes::note_change};
 
 use super::{
     access::{self, RecoveringNode},
-    checked, notice,
+    changes, checked, notice,
 };
 use crate::{
     disk::{Fence, SpaceRequest},
@@ -116,6 +116,10 @@ impl MapRpc {
         Ok(ReplyBody::Checked(checked::answer(self.service.checked(claim, call, deadline).await?)))
     }
 
+    fn deadline_of(&self, ask: &pb::Ask) -> Time {
+        self.world.clock.now() + Duration::from_nanos(ask.wait).min(MAX_WAIT)
+    }
+
     /// `version` is the newest that the caller supports.
     async fn execute(
         &self,
@@ -124,8 +128,7 @@ impl MapRpc {
     ) -> Result<Option<ReplyBody>, Failed> {
         // Such a caller sends no claim.
         let version_4 = version == Some(wire::Version(4));
-        let wait = Duration::from_nanos(ask.wait).min(MAX_WAIT);
-        let deadline = self.world.clock.now() + wait;
+        let deadline = self.deadline_of(&ask);
         let map = &self.service;
         let body = ask.what.ok_or_else(|| Malformed("empty request".to_owned()))?;
         Ok(match body {
@@ -241,8 +244,17 @@ impl Rpc for MapRpc {
             .await?;
         }
         let version = wire::peer(&request).map(|peer| peer.versions.newest);
-        let mut body = match self.execute(request.into_inner(), version).await {
-            Ok(body) => body,
+        let by = wire::principal(&request).map(|principal| principal.node);
+        let ask = request.into_inner();
+        let change = match &ask.what {
+            Some(what) => changes::describe(what, &*self.service, self.deadline_of(&ask)).await,
+            None => None,
+        };
+        let mut body = match self.execute(ask, version).await {
+            Ok(body) => {
+                change.into_iter().for_each(|(topic, text)| note_change(topic, by, text));
+                body
+            }
             Err(Failed(error)) => Some(ReplyBody::Failure(codec::failure(&error))),
         };
         if let Some(

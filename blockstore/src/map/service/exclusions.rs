@@ -8,6 +8,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use world::Time;
+use world::internal::notes::{Topic, note};
 
 use super::{
     MapServer,
@@ -183,6 +184,10 @@ impl Exclusions {
         self.last.insert(server, exclusion);
         leases.end(view, id);
         tracing::warn!(%server, "taking the block server out of its chains, because {}", cause.explain());
+        note(
+            Topic::Exclusion,
+            format!("block server {server} is excluded, because {}", cause.explain()),
+        );
         true
     }
 

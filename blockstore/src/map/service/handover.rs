@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use world::Time;
+use world::internal::notes::{Topic, note};
 
 use super::{
     MapServer,
@@ -84,6 +85,7 @@ impl MapServer {
             self.leader.lock().leases.revoke(&[sender]);
             self.propose(&Command::Expire(vec![sender]), deadline).await?;
             tracing::info!(server = %sender.0, "block server has stopped; its chains continue without it");
+            note(Topic::Server, format!("block server {} has stopped", sender.0));
         }
         Ok(verdict)
     }

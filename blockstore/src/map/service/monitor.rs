@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use world::internal::notes::{Topic, note};
 use world::{Time, World, internal::background};
 
 use super::{
@@ -135,6 +136,7 @@ pub(super) fn log_command(command: &Command) {
         Command::Expire(incarnations) => {
             for (server, _) in incarnations {
                 tracing::warn!(%server, "block server lease expired; removing the server from its chains");
+                note(Topic::Server, format!("block server {server} has lost its lease"));
             }
         }
         Command::Skip { server, .. } => {
@@ -142,12 +144,21 @@ pub(super) fn log_command(command: &Command) {
         }
         Command::Abandon { server, .. } => {
             tracing::warn!(%server, "block server is still down; chains continue without it and may lose unflushed writes");
+            note(
+                Topic::Exclusion,
+                format!("block server {server} stays down, and its chains continue without it"),
+            );
         }
         Command::Replace { server, .. } => {
             tracing::warn!(%server, "block server has been down too long; moving its replicas to other servers");
+            note(
+                Topic::Repair,
+                format!("block server {server} stays down, so its data is copied to others"),
+            );
         }
         Command::Configure { setting: Setting::EndMaintenance(node), .. } => {
             tracing::warn!(node, "the time for a machine's maintenance is up; ending it");
+            note(Topic::Node, format!("the time for the maintenance of node {node} is up"));
         }
         _ => {}
     }

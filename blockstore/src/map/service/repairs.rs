@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use world::Time;
+use world::internal::notes::{Topic, note};
 
 use crate::{ids::ServerId, map::Map};
 
@@ -77,11 +78,16 @@ impl RepairLog {
         match &mut self.0 {
             None if groups > 0 => {
                 tracing::info!(groups, "placement groups need repair or rebalancing");
+                note(
+                    Topic::Repair,
+                    format!("{groups} placement groups need repair or rebalancing"),
+                );
                 self.0 = Some(Repair { began: now, logged_at: now, logged_groups: groups });
             }
             Some(repair) if groups == 0 => {
                 let seconds = now.since(repair.began).as_secs();
                 tracing::info!(seconds, "repair finished: all replicas are in sync");
+                note(Topic::Repair, format!("all replicas are in sync again, after {seconds} s"));
                 self.0 = None;
             }
             Some(repair)

@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
+use world::internal::notes::{Topic, note};
 use world::{Address, Time};
 
 use super::{
@@ -63,6 +64,7 @@ impl MapService for MapServer {
         let number = self.propose(&Command::Register(registration), deadline).await?;
         let incarnation = Incarnation(number);
         tracing::info!(%server, %address, incarnation = number, "block server joined");
+        note(Topic::Server, format!("block server {server} ({address}) has joined its chains"));
         self.update_lease(server, incarnation, |lease| lease.space = Some(space))?;
         self.decide(|leader, view| {
             leader.waiting.remove(server);

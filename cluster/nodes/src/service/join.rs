@@ -12,6 +12,7 @@ use wire::{
     pki::{self, CLOCK_SKEW, CertificateInfo, SigningRequest},
 };
 use world::Address;
+use world::internal::notes::{Topic, note_change};
 
 use super::{Enrollment, revoked_error};
 use crate::{
@@ -97,6 +98,9 @@ impl Enrollment {
         }
         writer.close().await;
         tracing::info!(%principal, name = record.machine.name, token = token_id, "node joined");
+        let text =
+            format!("{} has joined as {principal}, with token {token_id}", record.machine.name);
+        note_change(Topic::Node, Some(node), text);
 
         let is_coordinator = token.roles.contains(&GrantKind::Coordinator);
         let coordinator = |(id, address): &(u64, Address)| proto::Coordinator {

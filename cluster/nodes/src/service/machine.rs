@@ -5,6 +5,7 @@ use wire::{
     auth::{Grant, Principal},
     pki::{CertificateInfo, SigningRequest, requested_lifetime},
 };
+use world::internal::notes::{Topic, note_change};
 
 use super::Enrollment;
 use crate::{
@@ -51,6 +52,11 @@ impl Enrollment {
         let issued = CertificateInfo::from_pem(&certificate)?;
         self.change_record(node, |old| NodeRecord::new(&issued, old.machine)).await?;
         tracing::info!(node, %server, "a node has added a disk");
+        note_change(
+            Topic::Disk,
+            Some(node),
+            format!("node {node} has a new disk, for block server {server}"),
+        );
         Ok(certificate)
     }
 
@@ -59,7 +65,12 @@ impl Enrollment {
         if self.own_record(node).await?.machine == machine {
             return Ok(());
         }
-        self.change_record(node, |old| NodeRecord { machine: machine.clone(), ..old }).await
+        self.change_record(node, |old| NodeRecord { machine: machine.clone(), ..old }).await?;
+        let Machine { name, domain, host, port } = machine;
+        let text =
+            format!("node {node} is now {name}, at {host} port {port}, in the domain {domain}");
+        note_change(Topic::Node, Some(node), text);
+        Ok(())
     }
 
     async fn own_record(&self, node: u64) -> Result<NodeRecord, Error> {

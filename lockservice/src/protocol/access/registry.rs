@@ -3,7 +3,7 @@
 //! | Subtree | Changed by, besides admins and coordinators |
 //! |---|---|
 //! | `/backups` | nobody |
-//! | `/cluster` | nobody; `/cluster/tokens` and `/cluster/s3-keys` are also hidden from all others, and `/cluster/usage` from all but monitors |
+//! | `/cluster` | nobody; `/cluster/tokens` and `/cluster/s3-keys` are also hidden from all others, and `/cluster/usage`, `/cluster/events` and `/cluster/event-state` from all but monitors |
 //! | `/mounts/SESSION` | the session's node |
 //! | `/workers/ID` | worker `ID` |
 //! | `/mapreduce`, `/mapreduce-VOLUME` | workers and job submitters of the volume |
@@ -25,7 +25,7 @@ use crate::protocol::{
 };
 
 /// The components of `path`.
-fn components(path: &NodePath) -> Vec<&str> {
+pub(crate) fn components(path: &NodePath) -> Vec<&str> {
     path.as_str().split('/').skip(1).collect()
 }
 
@@ -34,7 +34,9 @@ pub(crate) fn is_visible(principal: &Principal, path: &NodePath) -> bool {
     principal.has_any(OPERATORS)
         || match components(path)[..] {
             ["cluster", "tokens" | "s3-keys", ..] => false,
-            ["cluster", "usage", ..] => principal.has(GrantKind::Monitor),
+            ["cluster", "usage" | "events" | "event-state", ..] => {
+                principal.has(GrantKind::Monitor)
+            }
             _ => true,
         }
 }

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures_util::{StreamExt, stream::BoxStream};
 use tonic::{Request, Response, Status};
-use world::{Time, World};
+use world::{Time, World, internal::notes::note_change};
 
+use super::cluster_records;
 use crate::protocol::{
     access::{
         check_session,
@@ -125,11 +126,16 @@ impl Registry for Adapter {
         let change = request.into_inner();
         let session = decode_session_id(change.session).map_err(invalid_request)?;
         let ops = decode_ops(change.ops).map_err(invalid_request)?;
-        if let Some(principal) = principal {
-            ops.iter().try_for_each(|op| check_change(&principal, op))?;
+        if let Some(principal) = &principal {
+            ops.iter().try_for_each(|op| check_change(principal, op))?;
         }
         let changed = self.store.change(session, Seq(change.seq), &ops, self.deadline()).await;
-        changed.map(|changed| Response::new((&changed).into())).map_err(|e| to_status(&e))
+        let changed = changed.map_err(|error| to_status(&error))?;
+        let applied = ops.iter().zip(&changed.results).filter(|(_, result)| result.is_ok());
+        for (topic, text) in applied.filter_map(|(op, _)| cluster_records::describe(op)) {
+            note_change(topic, principal.as_ref().map(|it| it.node), text);
+        }
+        Ok(Response::new((&changed).into()))
     }
 
     async fn read(&self, request: Request<proto::ReadTree>) -> RpcResult<proto::TreeAnswers> {
