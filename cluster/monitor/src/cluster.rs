@@ -223,18 +223,24 @@ impl ClusterState {
     /// The files whose locks moved more than once, most frequent first.
     #[must_use]
     pub fn contended_files(&self) -> Vec<ContendedFile> {
-        let mut files: BTreeMap<u64, (u64, Vec<String>)> = BTreeMap::new();
+        // A file that is replaced again and again has many inodes.
+        let mut by_path: BTreeMap<String, ContendedFile> = BTreeMap::new();
         for session in &self.sessions {
-            for (inode, count) in &session.latest.revocations {
-                let (moves, clients) = files.entry(*inode).or_default();
-                *moves = moves.saturating_add(*count);
-                clients.push(session.name.clone());
+            for &(inode, count) in &session.latest.revocations {
+                let new = |path: &String| ContendedFile {
+                    inode,
+                    path: path.clone(),
+                    moves: 0,
+                    clients: Vec::new(),
+                };
+                let file = by_path.entry(self.path(inode)).or_insert_with_key(new);
+                file.moves = file.moves.saturating_add(count);
+                if file.clients.last() != Some(&session.name) {
+                    file.clients.push(session.name.clone());
+                }
             }
         }
-        let file = |(inode, (moves, clients))| {
-            (moves > 1).then(|| ContendedFile { inode, path: self.path(inode), moves, clients })
-        };
-        let mut files: Vec<_> = files.into_iter().filter_map(file).collect();
+        let mut files: Vec<_> = by_path.into_values().filter(|file| file.moves > 1).collect();
         files.sort_by_key(|file| std::cmp::Reverse(file.moves));
         files
     }

@@ -8,6 +8,7 @@ use crate::{
     cluster::{ClusterState, Server},
     finding::Finding,
     report::Role,
+    warning::{Margin, Warning},
 };
 
 /// The conditions that are observed together with a [`ClusterState`].
@@ -34,6 +35,15 @@ pub struct Conditions {
     pub standbys: BTreeMap<String, BackupAge>,
     /// All other faults.
     pub findings: Vec<Finding>,
+    /// No part of the API.
+    #[doc(hidden)]
+    pub margin: Option<Margin>,
+    /// No part of the API. The warnings that the state does not show.
+    #[doc(hidden)]
+    pub warnings: Vec<Warning>,
+    /// No part of the API. Why the handshakes with these servers fail, if a clock may be the cause.
+    #[doc(hidden)]
+    pub clock_refusals: BTreeMap<(Role, u64), String>,
 }
 
 /// The age of a volume's last good backup.
@@ -132,6 +142,15 @@ impl Conditions {
 
     pub(crate) fn machine_of(&self, server: &Server) -> Option<&Machine> {
         self.machines.iter().find(|machine| machine.has(server))
+    }
+
+    /// The refusal of `server`, or of another one on its machine.
+    pub(crate) fn clock_refusal(&self, server: &Server) -> Option<&String> {
+        let others = self.machine_of(server).into_iter().flat_map(|it| it.servers.iter().copied());
+        [(server.role, server.node)]
+            .into_iter()
+            .chain(others)
+            .find_map(|it| self.clock_refusals.get(&it))
     }
 
     pub(crate) fn machine_name(&self, node: u64) -> String {

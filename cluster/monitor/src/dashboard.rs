@@ -35,7 +35,7 @@ use world::{Listener, World, internal::background};
 
 pub use self::access::{Access, Identity};
 use crate::{
-    health::{Health, Verdict},
+    health::{Health, Verdict, assessment::Assessment},
     history,
     http::{self, HttpServer},
     sampler::{Process, Sampler},
@@ -161,10 +161,10 @@ async fn cluster_metrics(State(dashboard): Shared) -> Response {
 
 async fn health(State(dashboard): Shared) -> Response {
     let (cluster, conditions) = dashboard.sampler.observe().await;
-    let health = Health::with_conditions(&cluster, &conditions);
-    let is_out = health.state == Verdict::Unavailable;
+    let assessment = Assessment::of(&cluster, &conditions);
+    let is_out = assessment.health.state == Verdict::Unavailable;
     let code = if is_out { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };
-    (code, json_response(&health)).into_response()
+    (code, json_response(&assessment)).into_response()
 }
 
 /// All targets have the address under which the caller has reached this server.

@@ -3,9 +3,14 @@
 use std::time::Duration;
 
 use metrics::{Histogram, Snapshot, catalog};
-use world::fuzz::Decoder;
+use world::{Time, fuzz::Decoder};
 
-use crate::{ClientReport, Load, Report, Role, Usage, quota_rpc};
+use crate::{
+    ClientReport, Load, Report, Role, Usage,
+    event::Event,
+    quota_rpc,
+    tracker::{Look, Sightings, Tracker},
+};
 
 /// The decoders of this crate.
 pub const DECODERS: &[Decoder] = &[
@@ -23,12 +28,41 @@ pub const DECODERS: &[Decoder] = &[
             vec![br#"{"measured":1,"divisions":[["user",[{"name":"a","bytes":2}]]]}"#.into()]
         },
     },
+    Decoder { name: "event", decode: event, samples: || vec![EVENT.into()] },
+    Decoder {
+        name: "open problems",
+        decode: |input| {
+            follow(serde_json::from_slice(input).ok()?, &Event::decode(EVENT.as_bytes())?)
+        },
+        samples: || {
+            vec![format!(r#"{{"through":1,"open":{{"a b":{EVENT}}},"debts":{{"a b":9}}}}"#).into()]
+        },
+    },
     Decoder {
         name: "quotas",
         decode: quotas,
         samples: || vec![br#"{"Ok":[{"directory":"/a","used_bytes":1,"max_bytes":2}]}"#.into()],
     },
 ];
+
+/// An event in the first stored form, which every later release must accept.
+const EVENT: &str = r#"{"time":1,"kind":"problem_began","summary":"s","node":2,
+    "problem":{"code":"a","subject":"b","severity":"degraded","remedy":"r"}}"#;
+
+fn event(input: &[u8]) -> Option<()> {
+    follow(Tracker::default(), &Event::decode(input)?)
+}
+
+fn follow(mut tracker: Tracker, event: &Event) -> Option<()> {
+    drop((event.to_json(None), event.text(), tracker.admits(event)));
+    tracker.apply(event);
+    let mut sightings = Sightings::default();
+    for now in [Time::ZERO, Time::ZERO + Duration::from_secs(1 << 20)] {
+        let look = Look { problems: Vec::new(), is_complete: true };
+        sightings.changes(&tracker, look, (now, 5)).iter().for_each(|it| tracker.apply(it));
+    }
+    serde_json::to_vec(&tracker).ok().map(drop)
+}
 
 fn quotas(input: &[u8]) -> Option<()> {
     let usage = Usage { quotas: quota_rpc::decode(input).ok()?, ..Usage::default() };

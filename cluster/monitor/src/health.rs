@@ -1,5 +1,6 @@
 //! The verdict on a cluster, and its problems with their remedies.
 
+pub(crate) mod assessment;
 mod backups;
 mod copies;
 mod findings;
@@ -44,35 +45,8 @@ impl Health {
     /// Judges `cluster` and its `conditions`.
     #[must_use]
     pub fn with_conditions(cluster: &ClusterState, conditions: &Conditions) -> Self {
-        let mut problems = Vec::from_iter(outage::problem(cluster, conditions));
-        problems.extend(losses::problems(cluster, conditions));
-        problems.extend(conditions.findings.iter().map(|finding| {
-            let problem = findings::problem(finding, conditions);
-            let blocks = half_failures::stops_writes(finding, cluster);
-            Problem {
-                severity: if blocks { Verdict::Unavailable } else { problem.severity },
-                ..problem
-            }
-        }));
-        problems.extend(servers::problems(cluster, conditions));
-        problems.extend(copies::problem(cluster, conditions));
-        for reason in &cluster.refusals {
-            let remedy = "start the coordinators on their current directories; if they have those, see \"A \
-                          refused volume map\" in the troubleshooting guide";
-            problems.push(degraded("map_refused", reason.clone(), remedy));
-        }
-        for session in cluster.sessions.iter().filter(|it| it.state == SessionState::Expired) {
-            problems.push(degraded(
-                "session_expired",
-                format!("the {} {} is dead and still has its locks", session.role, session.name),
-                "the recovery is automatic; if it does not end, search the logs of the coordinators \
-                 and mounts for \"recovery failed\"",
-            ));
-        }
-        let silent = cluster.sessions.iter().filter(|it| it.state == SessionState::Silent);
-        problems.extend(silent.filter(|it| it.role == Role::Mount).map(half_failures::silence));
-        // A wait is a symptom, so its causes come first.
-        problems.sort_by_key(|it| (std::cmp::Reverse(it.severity), it.code == "mount_waiting"));
+        let problems: Vec<Problem> =
+            problems_by_subject(cluster, conditions).into_iter().map(|(_, it)| it).collect();
         let summary = match &problems[..] {
             [] => inventory(cluster),
             [only] => only.summary.clone(),
@@ -93,6 +67,42 @@ impl Health {
             into.set_labeled(&catalog::HEALTH_PROBLEMS, code, count as u64);
         }
     }
+}
+
+/// The problems, worst first. Each has a subject, which tells it from others with its code.
+fn problems_by_subject(cluster: &ClusterState, conditions: &Conditions) -> Vec<(String, Problem)> {
+    let of_cluster = |problem| (String::new(), problem);
+    let mut problems = Vec::from_iter(outage::problem(cluster, conditions).map(of_cluster));
+    let sessions = conditions.journal_losses.iter().map(|it| format!("session {}", it.session));
+    problems.extend(sessions.zip(losses::problems(cluster, conditions)));
+    problems.extend(conditions.findings.iter().map(|finding| {
+        let problem = findings::problem(finding, conditions);
+        let blocks = half_failures::stops_writes(finding, cluster);
+        let severity = if blocks { Verdict::Unavailable } else { problem.severity };
+        (findings::subject(finding), Problem { severity, ..problem })
+    }));
+    problems.extend(servers::problems(cluster, conditions));
+    problems.extend(copies::problem(cluster, conditions).map(of_cluster));
+    for reason in &cluster.refusals {
+        let remedy = "start the coordinators on their current directories; if they have those, see \"A \
+                      refused volume map\" in the troubleshooting guide";
+        problems.push(of_cluster(degraded("map_refused", reason.clone(), remedy)));
+    }
+    for session in cluster.sessions.iter().filter(|it| it.state == SessionState::Expired) {
+        let problem = degraded(
+            "session_expired",
+            format!("the {} {} is dead and still has its locks", session.role, session.name),
+            "the recovery is automatic; if it does not end, search the logs of the coordinators \
+             and mounts for \"recovery failed\"",
+        );
+        problems.push((session.name.clone(), problem));
+    }
+    let silent = cluster.sessions.iter().filter(|it| it.state == SessionState::Silent);
+    let silent = silent.filter(|it| it.role == Role::Mount);
+    problems.extend(silent.map(|it| (it.name.clone(), half_failures::silence(it))));
+    // A wait is a symptom, so its causes come first.
+    problems.sort_by_key(|(_, it)| (std::cmp::Reverse(it.severity), it.code == "mount_waiting"));
+    problems
 }
 
 /// For example, `1 coordinator, 3 block servers, 2 workers, 2 mounts`.

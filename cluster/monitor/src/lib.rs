@@ -8,6 +8,7 @@
 mod cluster;
 mod conditions;
 mod dashboard;
+mod event;
 mod finding;
 pub mod format;
 #[doc(hidden)]
@@ -24,9 +25,11 @@ pub mod rpc;
 mod sampler;
 mod source;
 mod tasks;
+mod tracker;
 mod tree_usage;
 mod usage;
 mod usage_cache;
+mod warning;
 
 pub use cluster::{
     ClusterState, ContendedFile, Job, Repair, Server, Session, SessionState, Storage, Volume,
@@ -46,6 +49,11 @@ pub use usage::{QuotaUsage, Usage, VolumeUsage};
 /// Items for Plumeria's own crates. They are no part of the API.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::event::{Event, Fault};
+    pub use crate::health::assessment::Assessment;
+    pub use crate::source::Submission;
     pub use crate::tasks::{TaskState, Tasks};
+    pub use crate::tracker::{Look, Sightings, Tracker};
     pub use crate::tree_usage::{Share, TreeUsage};
+    pub use crate::warning::{Margin, Warning};
 }

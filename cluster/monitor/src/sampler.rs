@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::{join_all, join3};
+use futures_util::future::{join_all, join4};
 use metrics::catalog;
 use serde::Serialize;
 use tokio::sync::Mutex;
@@ -18,19 +18,23 @@ use world::{Time, World};
 use crate::{
     cluster::{ClusterState, ContendedFile, Job, Repair, Server, SessionState, Volume},
     conditions::Conditions,
-    health::Health,
+    event::Event,
+    health::{Health, assessment::Assessment},
     history::History,
     load::Load,
     report::{Report, Role},
-    source::Source,
+    source::{Source, Submission},
     usage::Usage,
     usage_cache::UsageCache,
+    warning::{Margin, Warning},
 };
 
 /// A sample is reused for this long.
 const MAX_AGE: Duration = Duration::from_millis(500);
 /// The number of contended files in an overview.
 const MAX_CONTENDED_FILES: usize = 10;
+/// The number of events in an overview.
+const MAX_EVENTS: usize = 12;
 
 /// A server or a mount.
 #[derive(Clone, Debug, Serialize)]
@@ -76,6 +80,15 @@ pub struct Overview {
     /// Who uses the space. Only the dashboard measures that.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub usage: Option<Usage>,
+    /// The margin and the warnings.
+    pub(crate) margin: Option<Margin>,
+    pub(crate) warnings: Vec<Warning>,
+    /// One for each of `jobs`.
+    #[serde(skip)]
+    pub(crate) submissions: Vec<Submission>,
+    /// The last events, oldest first. Only the dashboard reads them.
+    #[serde(skip)]
+    pub(crate) events: Option<Vec<Event>>,
     /// The earlier totals with their ages, oldest first.
     #[serde(skip)]
     pub(crate) history: Vec<(Duration, Load)>,
@@ -162,8 +175,8 @@ impl Sampler {
         }
     }
 
-    /// Takes a sample. The rates cover the time since the previous one. `with_jobs` adds the jobs and
-    /// the usage.
+    /// Takes a sample. The rates cover the time since the previous one. `with_jobs` adds the jobs, the
+    /// usage and the events.
     pub async fn overview(&self, with_jobs: bool) -> Arc<Overview> {
         let mut previous = self.previous.lock().await;
         if let Some(recent) = self.if_recent(previous.overview.as_ref()) {
@@ -177,16 +190,24 @@ impl Sampler {
             if is_down { None } else { self.report(process).await.ok() }
         }));
         let jobs =
-            async { if with_jobs { self.source.jobs(&cluster, true).await } else { vec![] } };
+            async { if with_jobs { self.source.submitted_jobs(&cluster).await } else { vec![] } };
         let usage = async { if with_jobs { self.usage().await } else { None } };
-        let (reports, jobs, usage) = join3(reports, jobs, usage).await;
+        let has_events = with_jobs && !cluster.is_leaderless;
+        let events = async { if has_events { self.source.events(MAX_EVENTS).await } else { None } };
+        let (reports, jobs, usage, events) = join4(reports, jobs, usage, events).await;
+        let (jobs, submissions) = jobs.into_iter().unzip();
+        let Assessment { health, margin, warnings } = Assessment::of(&cluster, &conditions);
         let now = self.world.clock.now();
         let total = previous.advance(&mut processes, reports);
         let mut contended_files = cluster.contended_files();
         contended_files.truncate(MAX_CONTENDED_FILES);
         let overview = Arc::new(Overview {
             cluster: cluster.id.clone(),
-            health: Health::with_conditions(&cluster, &conditions),
+            health,
+            margin,
+            warnings,
+            submissions,
+            events,
             volume: cluster.volume,
             repairs: cluster.repairs(),
             processes,

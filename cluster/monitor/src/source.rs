@@ -5,9 +5,21 @@ use async_trait::async_trait;
 use crate::{
     cluster::{ClusterState, Job, Server, Session},
     conditions::Conditions,
+    event::Event,
     report::Report,
     usage::Usage,
 };
+
+/// Who has started a job, and when.
+#[derive(Clone, Debug, Default)]
+pub struct Submission {
+    /// The user's name or number. A submitter up to release 0.4.0 records none.
+    pub user: Option<String>,
+    /// In seconds since 1970.
+    pub started: Option<i64>,
+    /// The job has failed because a user has killed it.
+    pub is_killed: bool,
+}
 
 /// Reads a cluster. Every method has its own deadline.
 #[async_trait]
@@ -31,6 +43,17 @@ pub trait Source: Send + Sync {
     async fn report(&self, server: &Server) -> Result<Report, String>;
     /// Lists the running jobs, and after them the recent ones if `finished` is set.
     async fn jobs(&self, cluster: &ClusterState, finished: bool) -> Vec<Job>;
+    /// No part of the API. As [`Source::jobs`] with the finished ones, and who has started each.
+    #[doc(hidden)]
+    async fn submitted_jobs(&self, cluster: &ClusterState) -> Vec<(Job, Submission)> {
+        let jobs = self.jobs(cluster, true).await;
+        jobs.into_iter().map(|job| (job, Submission::default())).collect()
+    }
+    /// No part of the API. The last `count` events, oldest first; `None` if they are unreadable.
+    #[doc(hidden)]
+    async fn events(&self, _count: usize) -> Option<Vec<Event>> {
+        None
+    }
     /// Returns the media type and the contents of a job's page. Its links start with `base`.
     async fn job_page(
         &self,

@@ -4,6 +4,7 @@
 pub mod cluster_state;
 mod connect;
 pub(crate) mod leaving;
+pub(crate) mod notified;
 pub mod observer;
 pub mod raft_admin;
 pub mod raft_groups;

@@ -19,6 +19,7 @@ mod compat;
 pub mod dev;
 pub mod doctor;
 pub mod drain;
+mod events;
 pub mod node;
 pub mod recover;
 pub mod repair;
@@ -36,4 +37,9 @@ pub mod internal {
     pub use crate::admin::remaining::check_without_coordinator;
     pub use crate::check::{Check, Checked, Contents};
     pub use crate::drain::internal::{groups_left, remove_disk};
+    pub use crate::events::{
+        notifier::{send_test_message, start_notifier},
+        read_events,
+        recorder::Recorder,
+    };
 }

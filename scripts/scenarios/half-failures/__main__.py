@@ -21,6 +21,8 @@ from writers import LARGE_BYTES, SMALL_BYTES, Writers
 
 KINDS = {"all": FAULTS, "disks": DISK_FAULTS, "links": LINK_FAULTS}
 MAX_PAUSE_SECONDS = 45
+# With these faults, the failure of another machine would stop the writers.
+WITHOUT_MARGIN = ("server-link", "filled-data-disk", "hung-follower-disk")
 EXCLUSION = re.compile("out of its chains|lease expired|direct path|leadership was transferred")
 
 
@@ -55,6 +57,8 @@ def try_fault(cluster: Cluster, name: str, hold_seconds: float) -> None:
     fault.cause(cluster)
     problem = await_problem(cluster, fault)
     named = time.monotonic() - began
+    if name in WITHOUT_MARGIN:
+        wait_until("health says that no machine may fail", cluster.has_no_margin)
     if fault.is_tolerated:
         while time.monotonic() < began + hold_seconds:
             check_unhealthy(cluster)

@@ -109,10 +109,16 @@ class Cluster:
         command = f'exec plumeria run "$PLUMERIA_CLUSTER" >>{machine}/system/log 2>&1'
         self.services[machine] = start(command, machine)
 
-    def problems(self) -> list[Problem]:
+    def health(self) -> str:
         """Asks on the one machine that no fault touches."""
-        output = run("plumeria health --json --timeout 5s 2>/dev/null || true", "client2")
-        return list(json.loads(output)["problems"])
+        return run("plumeria health --json --timeout 5s 2>/dev/null || true", "client2")
+
+    def problems(self) -> list[Problem]:
+        return list(json.loads(self.health())["problems"])
+
+    def has_no_margin(self) -> bool:
+        margin = json.loads(self.health())["margin"]
+        return margin is not None and margin["tolerated_failures"] == 0
 
     def wait_until_healthy(self) -> None:
         try:

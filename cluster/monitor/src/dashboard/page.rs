@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use maud::{DOCTYPE, Markup, html};
+use wire::pki::format_time;
 
 use super::{
     chart::{Line, chart},
@@ -11,10 +12,11 @@ use super::{
 };
 use crate::{
     cluster::{Job, Server},
+    event::Event,
     format,
-    health::Health,
     load::Load,
     sampler::{Overview, Process},
+    source::Submission,
 };
 
 const THROUGHPUT: [Line; 2] = [
@@ -58,17 +60,19 @@ pub(super) fn document(overview: &Overview) -> Markup {
 pub(super) fn content(overview: &Overview) -> Markup {
     let history = &overview.history;
     html! {
-        .top { (health(&overview.health)) (capacity(overview)) }
+        .top { (health(overview)) (capacity(overview)) }
         .charts {
             (chart("Throughput", history, &THROUGHPUT, format::throughput))
             (chart("Operations", history, &OPERATIONS, |rate| format::rate(rate) + "/s"))
             (chart("Latency", history, &LATENCY, |seconds| format::latency(Some(seconds))))
         }
         (servers(overview))
+        (events(overview))
         (mounts(overview))
         .pair { (usage::tables(overview.usage.as_ref())) }
         (usage::trees(overview.usage.as_ref()))
-        .pair { (contended_files(overview)) (jobs(&overview.jobs)) }
+        (contended_files(overview))
+        (jobs(overview))
     }
 }
 
@@ -81,14 +85,19 @@ fn with_code(text: &str) -> Markup {
     }
 }
 
-fn health(health: &Health) -> Markup {
+fn health(overview: &Overview) -> Markup {
+    let health = &overview.health;
     html! {
         section #health class={ "card " (health.state) } {
             p.verdict { (health.state) }
             @if health.problems.is_empty() { p.muted { (health.summary) } }
+            @if let Some(margin) = overview.margin { p #margin.muted { "Margin: " (margin) } }
             ul {
                 @for problem in &health.problems {
                     li { (problem.summary) br; span.muted { (with_code(&problem.remedy)) } }
+                }
+                @for warning in &overview.warnings {
+                    li { "Warning: " (warning.summary) br; span.muted { (with_code(&warning.remedy)) } }
                 }
             }
         }
@@ -116,8 +125,10 @@ fn capacity(overview: &Overview) -> Markup {
 
 fn badge(state: &str) -> Markup {
     let class = match state {
-        "up" | "leader" | "follower" | "live" | "done" => "healthy",
-        "down" | "never seen" | "suspect" | "silent" | "expired" | "failed" => "unavailable",
+        "up" | "leader" | "follower" | "live" | "done" | "ended" => "healthy",
+        "down" | "never seen" | "suspect" | "silent" | "expired" | "failed" | "unavailable" => {
+            "unavailable"
+        }
         _ => "degraded",
     };
     html! { span class={ "badge " (class) } { (state) } }
@@ -196,15 +207,33 @@ fn contended_files(overview: &Overview) -> Markup {
     table("contended", "Contended files", &columns, &rows, "No lock has moved twice lately.")
 }
 
-fn jobs(jobs: &[Job]) -> Markup {
-    let row = |job: &Job| {
+fn events(overview: &Overview) -> Markup {
+    let row = |event: &Event| {
+        let kind = if event.problem.is_some() {
+            badge(event.label())
+        } else {
+            html! { (event.label()) }
+        };
+        vec![html! { (event.text()) }, kind, html! { (format_time(event.time)) }]
+    };
+    let rows: Vec<_> = overview.events.iter().flatten().rev().map(row).collect();
+    let empty =
+        if overview.events.is_some() { "Nothing is recorded." } else { "They cannot be read now." };
+    table("events", "Recent events", &["Event", "Kind", "Time"], &rows, empty)
+}
+
+fn jobs(overview: &Overview) -> Markup {
+    let row = |(job, submission): (&Job, &Submission)| {
         vec![
             html! { a href={ "jobs/" (job.id) "/" } { (if job.name.is_empty() { &job.id } else { &job.name }) } },
-            badge(&job.phase),
+            html! { (submission.user.as_deref().unwrap_or("-")) },
+            badge(if submission.is_killed { "killed" } else { &job.phase }),
             html! { (job.tasks.0) " of " (job.tasks.1) },
+            html! { (submission.started.map_or_else(|| "-".to_owned(), format_time)) },
             html! { (format::time_span(job.seconds)) },
         ]
     };
-    let rows: Vec<_> = jobs.iter().map(row).collect();
-    table("jobs", "Jobs", &["Job", "Phase", "Tasks", "Time"], &rows, "No job has run lately.")
+    let rows: Vec<_> = overview.jobs.iter().zip(&overview.submissions).map(row).collect();
+    let columns = ["Job", "User", "Phase", "Tasks", "Started", "Time"];
+    table("jobs", "Jobs", &columns, &rows, "No job has run lately.")
 }

@@ -11,6 +11,7 @@ use crate::{
     conditions::Conditions,
     finding::{Finding, Lag},
     format,
+    report::Role,
 };
 
 pub(super) fn problem(finding: &Finding, conditions: &Conditions) -> Problem {
@@ -190,6 +191,39 @@ pub(super) fn problem(finding: &Finding, conditions: &Conditions) -> Problem {
             half_failures::disk((*role, *node), directory, *fault, conditions)
         }
         Finding::Path { from, to, fault } => half_failures::path(from, to, *fault),
+    }
+}
+
+/// What a finding is about. It has the same name in all problems of one server or mount.
+pub(super) fn subject(finding: &Finding) -> String {
+    match finding {
+        Finding::CoordinatorNotReplaced | Finding::CaExpiring { .. } => String::new(),
+        Finding::CoordinatorMissing { node, .. } | Finding::CoordinatorLagging { node, .. } => {
+            format!("{} {node}", Role::Coordinator)
+        }
+        Finding::Unreachable { node, .. }
+        | Finding::Restarting { block_server: Some(node), .. }
+        | Finding::Clone { node, .. }
+        | Finding::RolledBack { node, .. }
+        | Finding::BlocksLost { node, .. }
+        | Finding::UnrepairedReads { node } => format!("{} {node}", Role::Block),
+        Finding::Disk { role, node, .. } => format!("{role} {node}"),
+        Finding::Maintenance { machine, .. }
+        | Finding::CaReplacementStalled { machine }
+        | Finding::CertificateExpiring { machine: Some(machine), .. } => format!("node {machine}"),
+        Finding::ScheduleStopped { volume, period, .. } => format!("{period} of volume {volume}"),
+        Finding::BackupOverdue { volume, repository_id, .. }
+        | Finding::Backups { volume, repository_id, .. } => {
+            format!("{repository_id} of volume {volume}")
+        }
+        Finding::NoLeader { group: name }
+        | Finding::Restarting { name, .. }
+        | Finding::CertificateExpiring { process: name, .. }
+        | Finding::GatewayFailed { name, .. }
+        | Finding::MountFailed { name, .. }
+        | Finding::MountWaiting { client: name, .. }
+        | Finding::AbnormalVolumes { driver: name, .. }
+        | Finding::Path { from: name, .. } => name.clone(),
     }
 }
 

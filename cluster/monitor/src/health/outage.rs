@@ -60,6 +60,15 @@ fn leaderless(cluster: &ClusterState, conditions: &Conditions) -> (&'static str,
     let moved = "if they have new addresses, see `plumeria node set --help`";
     if with_state * 2 > all {
         ("no_leader", "the coordinators have no leader".to_owned(), NO_LEADER_REMEDY.to_owned())
+    } else if let Some(reason) =
+        cluster.servers_of(Role::Coordinator).find_map(|it| conditions.clock_refusal(it))
+    {
+        let summary = format!(
+            "a wrong clock or an expired certificate cuts this machine off from coordinators: {reason}"
+        );
+        let remedy = "compare `date` here and on the coordinators' machines, and correct the wrong \
+                      clock; the cluster may be serving other machines meanwhile";
+        ("no_majority", summary, remedy.to_owned())
     } else if lacks_disks {
         let summary = format!(
             "no majority: only {with_state} of {all} coordinators are up and have their state"

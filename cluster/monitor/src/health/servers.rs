@@ -13,7 +13,7 @@ use crate::{
 const MIN_FREE_SHARE: f64 = 0.03;
 
 /// At most one problem for each server, and none if a finding says why it is down.
-pub(super) fn problems(cluster: &ClusterState, conditions: &Conditions) -> Vec<Problem> {
+pub(super) fn problems(cluster: &ClusterState, conditions: &Conditions) -> Vec<(String, Problem)> {
     let problem = |server: &Server| {
         if let Some(problem) = missing_disk(server, conditions) {
             Some(problem)
@@ -25,7 +25,7 @@ pub(super) fn problems(cluster: &ClusterState, conditions: &Conditions) -> Vec<P
             (!is_explained(server, conditions)).then(|| down(server, cluster, conditions))
         }
     };
-    cluster.servers.iter().filter_map(problem).collect()
+    cluster.servers.iter().filter_map(|it| Some((it.to_string(), problem(it)?))).collect()
 }
 
 fn is_explained(server: &Server, conditions: &Conditions) -> bool {
@@ -85,6 +85,11 @@ fn full(server: &Server, conditions: &Conditions) -> Option<Problem> {
     if storage.free_bytes as f64 >= storage.total_bytes as f64 * MIN_FREE_SHARE {
         return None;
     }
+    let summary = format!("{server} has only {} free", format::bytes(storage.free_bytes));
+    Some(degraded("disk_full", summary, space_remedy(server, conditions)))
+}
+
+pub(super) fn space_remedy(server: &Server, conditions: &Conditions) -> String {
     let cluster = conditions.cluster();
     let grow = conditions.machine_of(server).map_or_else(
         || "add a block server".to_owned(),
@@ -100,11 +105,21 @@ fn full(server: &Server, conditions: &Conditions) -> Option<Problem> {
              or {remedy}"
         );
     }
-    let summary = format!("{server} has only {} free", format::bytes(storage.free_bytes));
-    Some(degraded("disk_full", summary, remedy))
+    remedy
 }
 
 fn down(server: &Server, cluster: &ClusterState, conditions: &Conditions) -> Problem {
+    if let Some(reason) = conditions.clock_refusal(server) {
+        let machine = conditions.machine_of(server).map_or("its machine", |it| &it.name);
+        return degraded(
+            "server_down",
+            format!("{server} is cut off by a wrong clock or an expired certificate: {reason}"),
+            format!(
+                "compare `date` here and on {machine}, and correct the wrong clock; if both are right, \
+                 renew that machine's certificate"
+            ),
+        );
+    }
     let summary = match server.address.as_str() {
         "" if server.role == Role::Block => format!("{server} has never started"),
         "" => format!("{server} is down"),
@@ -140,7 +155,7 @@ fn remedy_on_machine(
     let is_running = |other: &Server| other.up && other.role != Role::Worker && machine.has(other);
     if !cluster.servers.iter().any(is_running) {
         return format!(
-            "switch the machine on and check its network, or run `systemctl restart plumeria` on \
+            "switch the machine on and check its network and its clock, or run `systemctl restart plumeria` on \
              {name}; if it is lost for good, join another in its place and run `plumeria node \
              remove {cluster_argument} {node}`"
         );

@@ -192,3 +192,45 @@ fn every_code_has_a_row_in_the_guide_and_an_alert_rule() {
         assert!(!alerts.is_empty() && alerts.iter().all(exists), "{row}");
     }
 }
+
+#[test]
+fn filling_disk_is_a_warning_and_no_problem() {
+    for (free, warnings) in [(151, 0), (150, 1), (31, 1)] {
+        let mut cluster = cluster();
+        cluster.servers[3].storage.as_mut().unwrap().free_bytes = free;
+        let assessment = assessment::Assessment::of(&cluster, &Conditions::default());
+        assert_eq!(
+            (assessment.health.state, assessment.warnings.len()),
+            (Verdict::Healthy, warnings)
+        );
+    }
+}
+
+#[test]
+fn wrong_clock_is_named_for_the_whole_machine_and_never_leads_to_a_recovery() {
+    let (mut cluster, mut conditions) = (cluster(), on_machines());
+    conditions.clock_refusals.insert((Role::Coordinator, 1), "correct the clock".to_owned());
+    (cluster.servers[0].up, cluster.servers[3].up) = (false, false);
+    let problems = Health::with_conditions(&cluster, &conditions).problems;
+    assert_eq!(problems.iter().filter(|it| it.summary.contains("wrong clock")).count(), 2);
+    (cluster.servers[1].up, cluster.is_leaderless, cluster.volume) = (false, true, None);
+    let outage = Health::with_conditions(&cluster, &conditions).problems.remove(0);
+    assert!(
+        outage.summary.contains("wrong clock") && !outage.remedy.contains("recover"),
+        "{outage:?}"
+    );
+}
+
+#[test]
+fn silent_mount_is_recorded_but_not_notified() {
+    let mut cluster = cluster();
+    let (role, state, latest) = (Role::Mount, SessionState::Silent, Default::default());
+    cluster.sessions.push(Session { id: 1, role, name: "laptop:/mnt".to_owned(), state, latest });
+    cluster.servers[3].up = false;
+    let look = crate::tracker::Look::of(&cluster, &Conditions::default(), 0);
+    let seen = look
+        .problems
+        .iter()
+        .map(|it| (&*it.problem.as_ref().unwrap().subject, it.is_for_notification()));
+    assert_eq!(seen.collect::<Vec<_>>(), [("block server 11", true), ("laptop:/mnt", false)]);
+}

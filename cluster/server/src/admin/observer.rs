@@ -3,11 +3,13 @@
 mod backups;
 mod half_failures;
 mod jobs;
+mod margin;
 mod model;
 mod reports;
 mod schedules;
 pub(crate) mod tasks;
 mod voters;
+mod warnings;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -36,15 +38,21 @@ use mapreduce::Peers;
 use metrics::catalog::COORDINATOR_DISK_MISSING;
 use monitor::{
     ClusterState, Conditions, Finding, Health, Job, Peer, Report, Role, Server, Session, Source,
-    Usage, quota_rpc, rpc,
+    Usage,
+    internal::{Assessment, Event, Submission, Warning},
+    quota_rpc, rpc,
 };
-use nodes::{CaProgress, Catalog, NodeRecord};
+use nodes::{
+    CaProgress, Catalog, NodeRecord,
+    internal::{EventRecord, EventRing},
+};
 use parking_lot::Mutex;
 use runtime::membership::{self, Registration};
 use world::{Time, World};
 
 use self::{reports::Answer, voters::Voters};
 use super::{
+    notified::Notified,
     raft_groups::MAP,
     rows::{CoordinatorRow, ServerRow, SessionRow},
     usage::{self, VolumeSizes},
@@ -58,8 +66,10 @@ pub use self::model::session;
 pub const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
 /// The timeout of a request to one server.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
-/// The timeout for a coordinator that has already failed to answer the survey.
-const WAITING_COORDINATOR_TIMEOUT: Duration = Duration::from_millis(500);
+/// What each server and session adds to the pause between the looks of a background task.
+const PAUSE_PER_PROCESS: Duration = Duration::from_millis(10);
+/// The timeout for a server that is known to be down.
+const DOWN_SERVER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The current machines, and those that were removed or revoked.
 type Machines = (Vec<NodeRecord>, Vec<NodeRecord>);
@@ -87,6 +97,7 @@ pub struct Contents {
     /// The volumes and their snapshots; empty while the map is suspended.
     volumes: Arc<snapshot::Catalog>,
     backups: Vec<backups::Record>,
+    notified: Option<Notified>,
 }
 
 /// A cluster at one moment.
@@ -107,6 +118,17 @@ impl Observation {
     /// The verdict and its reasons.
     pub fn health(&self) -> Health {
         Health::with_conditions(&self.state, &self.conditions)
+    }
+
+    /// No part of the API. The verdict with the margin and the warnings.
+    #[doc(hidden)]
+    pub fn assessment(&self) -> Assessment {
+        Assessment::of(&self.state, &self.conditions)
+    }
+
+    /// Makes background tasks observe a large cluster less often.
+    pub(crate) fn extra_pause(&self) -> Duration {
+        PAUSE_PER_PROCESS * (self.state.servers.len() + self.state.sessions.len()) as u32
     }
 
     /// Makes the commands in remedies refer to the cluster as `name`.
@@ -132,9 +154,26 @@ impl Observer {
     /// Enables TLS, without contacting the cluster yet.
     pub fn new(world: &World, client: &Client) -> Outcome<Self> {
         tls::enable_as(world, client, wire::Role::Tool, 0)?;
+        Ok(Self::with_tls_enabled(world, client))
+    }
+
+    fn with_tls_enabled(world: &World, client: &Client) -> Self {
         let (world, client) = (world.clone(), client.clone());
         let (handles, connections) = (OnceLock::new(), Mutex::default());
-        Ok(Self { world, client, cluster_argument: None, handles, connections })
+        Self { world, client, cluster_argument: None, handles, connections }
+    }
+
+    /// An observer in a coordinator's process, whose `remote` already follows the membership.
+    pub(crate) fn of_coordinator(world: &World, client: &Client, remote: Remote) -> Self {
+        let observer = Self::with_tls_enabled(world, client);
+        observer.handles.get_or_init(|| observer.connect(remote));
+        observer
+    }
+
+    /// No part of the API. The cluster's history, read with this `timeout` for each request.
+    #[doc(hidden)]
+    pub fn event_ring(&self, timeout: Duration) -> EventRing {
+        EventRing(Catalog::new(&self.world, self.handles().1.services.locks.clone(), timeout))
     }
 
     /// Makes the commands in all remedies refer to the cluster as `name`.
@@ -149,12 +188,14 @@ impl Observer {
     }
 
     fn handles(&self) -> &(Remote, Access, Peers) {
-        self.handles.get_or_init(|| {
-            let remote = Remote::with_tls_enabled(&self.world, &self.client, wire::Role::Tool, 0);
-            let access = remote.access(&self.world);
-            let peers = Peers::new(&self.world, Some(remote.me));
-            (remote, access, peers)
-        })
+        let remote = || Remote::with_tls_enabled(&self.world, &self.client, wire::Role::Tool, 0);
+        self.handles.get_or_init(|| self.connect(remote()))
+    }
+
+    fn connect(&self, remote: Remote) -> (Remote, Access, Peers) {
+        let (access, peers) =
+            (remote.access(&self.world), Peers::new(&self.world, Some(remote.me)));
+        (remote, access, peers)
     }
 
     /// Waits up to `timeout` for a leader. Without one, asks the servers themselves.
@@ -171,7 +212,7 @@ impl Observer {
         let mut state = model::cluster(&self.client, &coordinators, contents.as_ref().ok());
         let mut conditions = contents.as_ref().map(model::conditions).unwrap_or_default();
         conditions.cluster_argument.clone_from(&self.cluster_argument);
-        conditions.waiting_coordinators = self.waiting_coordinators(&state).await;
+        self.ask_down_servers(&state, &mut conditions).await;
         let is_empty = |row: &&CoordinatorRow| row.status.as_ref().is_some_and(|it| it.rebuilding);
         conditions.empty_coordinators =
             coordinators.iter().filter(is_empty).map(|it| it.node).collect();
@@ -179,7 +220,10 @@ impl Observer {
             Ok(contents) => {
                 conditions.backups = backups::ages(&contents.backups);
                 conditions.standbys = backups::standby_ages(&contents.backups);
-                conditions.findings = self.findings(&state, &survey, contents, &conditions).await;
+                (conditions.findings, conditions.warnings) =
+                    self.findings(&state, &survey, contents, &conditions).await;
+                let margin = |view| margin::of(view, &survey, &state, &conditions);
+                conditions.margin = contents.view.as_ref().map(margin);
             }
             Err(_) => {
                 let coordinators = state.servers.iter().filter(|server| server.up).collect();
@@ -203,7 +247,7 @@ impl Observer {
         survey: &Survey,
         contents: &Contents,
         conditions: &Conditions,
-    ) -> Vec<Finding> {
+    ) -> (Vec<Finding>, Vec<Warning>) {
         let is_running = |it: &&Server| it.up || half_failures::is_excluded(it, &contents.map);
         let running = state.servers.iter().filter(is_running).collect();
         let voters = Voters::new(&self.world, self.handles().0.me, survey);
@@ -213,7 +257,10 @@ impl Observer {
         let (sessions, now) = (&contents.sessions, self.world.clock.wall().seconds);
         let own_ca = wire::tls::credentials(&self.world).map(|own| own.ca_expires_at().seconds);
         let lease = survey.lease().unwrap_or(self.client.lease);
-        [
+        let mut warnings = warnings::of_servers(&answers, conditions, now as f64);
+        let cluster = self.cluster_argument.as_deref().unwrap_or("CLUSTER");
+        warnings.extend(contents.notified.as_ref().and_then(|it| it.warning(cluster)));
+        let findings = [
             reports::of_block_servers(&answers),
             half_failures::findings(&answers, sessions, &contents.map, &conditions.machines),
             voters,
@@ -225,8 +272,8 @@ impl Observer {
             reports::of_csi_drivers(sessions),
             schedules::findings(&contents.volumes, sessions, now),
             backups::findings(&contents.backups),
-        ]
-        .concat()
+        ];
+        (findings.concat(), warnings)
     }
 
     async fn ask_each<'a>(&self, servers: Vec<&'a Server>) -> Vec<Answer<'a>> {
@@ -267,8 +314,17 @@ impl Observer {
         };
         let records = Catalog::new(&self.world, locks.clone(), LEADER_TIMEOUT);
         let now = self.world.clock.wall().seconds;
-        let backups = backups::read(&records, VolumeRef::all(&volumes), now).await;
+        let ring = self.event_ring(LEADER_TIMEOUT);
+        let (backups, notified) = tokio::join!(
+            backups::read(&records, VolumeRef::all(&volumes), now),
+            ring.record(EventRecord::Notified),
+        );
         let backups = unless_unreachable(backups)?;
+        // Most roles may not read it.
+        let notified = match notified {
+            Err(error @ nodes::Error::Unreachable(_)) => return Err(error.into()),
+            notified => notified.ok().flatten(),
+        };
         Ok(Contents {
             servers: servers.into_iter().map(ServerRow).collect(),
             map: status.or_fail(Kind::Unreachable, || "cannot read the volume map".into())?,
@@ -281,6 +337,7 @@ impl Observer {
             ca_replacement,
             volumes,
             backups,
+            notified,
         })
     }
 
@@ -297,20 +354,27 @@ impl Observer {
         Ok((nodes.into_iter().partition(is_current), ca_replacement))
     }
 
-    /// Asks the coordinators that are down whether they wait for their disks.
-    async fn waiting_coordinators(&self, cluster: &ClusterState) -> BTreeMap<u64, String> {
-        let deadline = self.world.clock.now() + WAITING_COORDINATOR_TIMEOUT;
-        let ask = |server: &Server| {
-            let (node, address) = (server.node, server.address.clone());
-            async move {
-                let report = self.fetch_report(Role::Coordinator, &address);
-                let report = self.world.until(deadline, report).await.ok()?.ok()??;
-                report.metrics.number(&COORDINATOR_DISK_MISSING, &node.to_string())?;
-                Some((node, report.not_ready?))
+    /// Asks the servers that are down. A coordinator may wait for its disk, and any may have a wrong clock.
+    async fn ask_down_servers(&self, cluster: &ClusterState, conditions: &mut Conditions) {
+        let deadline = self.world.clock.now() + DOWN_SERVER_TIMEOUT;
+        let down = || cluster.servers.iter().filter(|server| !server.up);
+        let mut asked = Vec::new();
+        for server in down() {
+            asked.push(self.world.until(deadline, self.fetch_report(server.role, &server.address)));
+        }
+        for (Server { role, node, .. }, reply) in down().zip(join_all(asked).await) {
+            match reply {
+                Ok(Err(error)) if wire::internal::may_be_clock(&error) => {
+                    conditions.clock_refusals.insert((*role, *node), error);
+                }
+                Ok(Ok(Some(Report { metrics, not_ready: Some(reason), .. })))
+                    if metrics.number(&COORDINATOR_DISK_MISSING, &node.to_string()).is_some() =>
+                {
+                    conditions.waiting_coordinators.insert(*node, reason);
+                }
+                _ => {}
             }
-        };
-        let down = cluster.servers_of(Role::Coordinator).filter(|server| !server.up);
-        join_all(down.map(ask).collect::<Vec<_>>()).await.into_iter().flatten().collect()
+        }
     }
 
     /// Calls each block server and worker that a running coordinator or the client's file knows.
@@ -342,6 +406,11 @@ impl Observer {
         let client = self.connection(role, address)?;
         let report = client.report(self.world.clock.now() + SERVER_TIMEOUT).await;
         report.map_err(|error| error.to_string())
+    }
+
+    async fn list_jobs(&self, cluster: &ClusterState, finished: bool) -> Vec<(Job, Submission)> {
+        let listed = jobs::list(&self.world, &self.handles().2, cluster, finished);
+        self.world.until(self.world.clock.now() + SERVER_TIMEOUT, listed).await.unwrap_or_default()
     }
 
     fn connection(&self, role: Role, address: &str) -> Result<rpc::Client, String> {
@@ -405,8 +474,16 @@ impl Source for Observer {
     }
 
     async fn jobs(&self, cluster: &ClusterState, finished: bool) -> Vec<Job> {
-        let listed = jobs::list(&self.handles().2, cluster, finished);
-        self.world.until(self.world.clock.now() + SERVER_TIMEOUT, listed).await.unwrap_or_default()
+        self.list_jobs(cluster, finished).await.into_iter().map(|(job, _)| job).collect()
+    }
+
+    async fn submitted_jobs(&self, cluster: &ClusterState) -> Vec<(Job, Submission)> {
+        self.list_jobs(cluster, true).await
+    }
+
+    async fn events(&self, count: usize) -> Option<Vec<Event>> {
+        let tail = self.event_ring(SERVER_TIMEOUT).after(0, count).await.ok()?;
+        Some(tail.events.iter().filter_map(|(_, event)| Event::decode(event)).collect())
     }
 
     async fn job_page(

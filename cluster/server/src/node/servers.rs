@@ -41,6 +41,7 @@ use super::{
     status_reports::{StatusReports, record_machine},
     traded_disks,
 };
+use crate::events::notifier::start_notifier;
 
 /// How often the children are checked.
 const TICK: Duration = Duration::from_millis(100);
@@ -128,6 +129,8 @@ impl Node {
         // Keeps the node's list of the coordinators current, for servers that have lost their own.
         let _members = Remote::new(&self.world, &self.client, wire::Role::Tool, 0)?;
         let reports = StatusReports::start(&self.world, &self.client, &self.settings);
+        let name = &self.settings.machine.name;
+        let _notifier = start_notifier(&self.world, &self.client, self.dir.path(), name);
         let (mut scan_at, mut is_recorded) = (Time::ZERO, false);
         let mut startup = Startup::new(self.world.clock.now() + timeout);
         loop {

@@ -22,7 +22,10 @@ use replica::{GroupConfig, Host, Mesh, Runtime, Transport};
 use runtime::directory::lock_dir;
 use runtime::{endpoint::Endpoint, reporting::VERSION};
 use wire::{Identity, NodeId, Role, ServerHandle};
-use world::{File, World};
+use world::{
+    File, World,
+    internal::notes::{Inbox, Topic},
+};
 
 use crate::{
     admin::raft_groups::{MAP, group_of},
@@ -72,6 +75,8 @@ impl Coordinator {
         let world = &world.with_private_files();
         let lock = lock_dir(world, &config.dir)?;
         super::generation::check_not_recovering(&config.dir)?;
+        let started = format!("coordinator {} has started, with release {VERSION}", config.node);
+        Inbox::of_process(world).add(Topic::Server, None, started);
         let me = config.client.identity(NodeId(config.node), Role::Coordinator);
         let follower =
             coordinator_peers::check_and_follow(world, me, config, &endpoint.advertise).await?;

@@ -1,17 +1,26 @@
 //! What a coordinator tells operators: its report, and the log of elections.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use blockstore::map::Map;
 use lockservice::{Server, Table};
-use monitor::{Peer, Report, Reporter};
+use monitor::{Peer, Report, Reporter, format};
 use replica::{Host, Role, Runtime, Status};
 use runtime::{membership, reporting};
 use tokio::sync::watch;
-use world::{World, internal::background};
+use world::{
+    World,
+    internal::{
+        background,
+        notes::{Topic, note},
+    },
+};
 
 use super::coordinator_disk::DiskWatch;
-use crate::admin::raft_groups;
+use crate::admin::raft_groups::{self, LOCKS};
+
+/// A longer time without a leader is more than an election.
+const MIN_OUTAGE: Duration = Duration::from_secs(10);
 
 /// The parts of a coordinator. `lock_hosts` and `locks` are indexed by shard.
 pub(crate) struct CoordinatorReporter {
@@ -36,7 +45,11 @@ impl CoordinatorReporter {
         let groups = lock_hosts.iter().map(|host| (host.status(), host.role()));
         for (status, role) in groups.chain([(map_host.status(), map_host.role())]) {
             let name = raft_groups::name(status.group);
-            background::spawn(world, "election log", log_roles(status.me.0, name, role));
+            background::spawn(
+                world,
+                "election log",
+                log_roles(world.clone(), status.me.0, name, role),
+            );
         }
         Arc::new(Self {
             world: world.clone(),
@@ -97,13 +110,24 @@ fn fault(status: &Status) -> Option<&'static str> {
     }
 }
 
-async fn log_roles(node: u64, group: String, mut roles: watch::Receiver<Role>) {
-    let mut had_leader = false;
+async fn log_roles(world: World, node: u64, group: String, mut roles: watch::Receiver<Role>) {
+    let (mut had_leader, mut lost_at) = (false, world.clock.now());
     loop {
         let role = *roles.borrow_and_update();
+        let has_leader =
+            matches!(role, Role::Leader { ready: true, .. } | Role::Follower { leader: Some(_) });
+        let gap = world.clock.now().since(lost_at);
+        if has_leader && !had_leader && gap >= MIN_OUTAGE && group == raft_groups::name(LOCKS) {
+            let gap = format::time_span(gap.as_secs());
+            note(Topic::Election, format!("coordinator {node} had no leader for {gap}"));
+        }
         match role {
             Role::Leader { term, ready: true } => {
                 tracing::info!(node, group, term = term.0, "elected leader");
+                note(
+                    Topic::Election,
+                    format!("coordinator {node} leads the group {group}, in term {}", term.0),
+                );
                 had_leader = true;
             }
             Role::Follower { leader: Some(leader) } => {
@@ -112,7 +136,7 @@ async fn log_roles(node: u64, group: String, mut roles: watch::Receiver<Role>) {
             }
             Role::Candidate | Role::Follower { leader: None } if had_leader => {
                 tracing::info!(node, group, "lost the leader; an election follows");
-                had_leader = false;
+                (had_leader, lost_at) = (false, world.clock.now());
             }
             Role::Stopped => return,
             _ => {}

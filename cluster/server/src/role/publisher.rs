@@ -1,6 +1,6 @@
 //! Runs the clients inside a coordinator: the publisher for read replicas while it leads the map,
 //! and the recoverer of dead sessions and the orphan sweeper while it leads the lock service. Also
-//! tells the lock service of outages of the block servers.
+//! tells the lock service of outages of the block servers, and records the cluster's history.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -9,10 +9,22 @@ use std::{
 
 use blockstore::map::{MapServer, MapService as _};
 use client::{config::Client, coordinators::follower::Follower, remote::Remote};
-use futures_util::{FutureExt as _, future::select};
+use futures_util::{
+    FutureExt as _,
+    future::{BoxFuture, select},
+};
+use monitor::internal::Look;
 use runtime::session::ClientIdentity;
 use tokio::sync::oneshot;
-use world::{World, internal::background};
+use world::{
+    World,
+    internal::{background, notes::Inbox},
+};
+
+use crate::{
+    admin::observer::{LEADER_TIMEOUT, Observer},
+    events::recorder::{LOOK_INTERVAL, REGISTRY_TIMEOUT, Recorder},
+};
 
 /// The timeout of each step of a snapshot.
 const TIMEOUT: Duration = Duration::from_secs(40);
@@ -48,6 +60,8 @@ impl Publisher {
         if can_read_volumes(world) {
             client::guard_journals(&map, connect.clone());
         }
+        let record =
+            record_events(world, client, members, Arc::clone(&locks), stopped.clone().boxed());
         let recover = client::run_recoverer(
             world.clone(),
             Arc::clone(&locks),
@@ -68,8 +82,9 @@ impl Publisher {
             )
         };
         let publish = client::run_publisher(world.clone(), map, connect, stopped);
-        let run = futures_util::future::join4(
+        let run = futures_util::future::join5(
             publish,
+            background::listed(world, "events", record),
             background::listed(world, "dead sessions", recover.boxed()),
             background::listed(world, "orphan sweeps", sweep.boxed()),
             background::listed(world, "storage outages", report.boxed()),
@@ -86,6 +101,32 @@ impl Publisher {
         // A session that is not closed in time expires with its lease.
         let _ = world.until(world.clock.now() + STOP_TIMEOUT, self.ended).await;
     }
+}
+
+/// The coordinator that leads the home shard of the locks also observes the cluster.
+fn record_events(
+    world: &World,
+    client: &Client,
+    members: &Arc<Follower>,
+    locks: Arc<lockservice::Server>,
+    stop: BoxFuture<'static, ()>,
+) -> BoxFuture<'static, ()> {
+    let remote = Remote::of_coordinator(world, client, Arc::clone(members));
+    let observer = Arc::new(Observer::of_coordinator(world, client, remote));
+    let ring = observer.event_ring(REGISTRY_TIMEOUT);
+    let clock = Arc::clone(&world.clock);
+    let observe = move || {
+        let (observer, locks, clock) =
+            (Arc::clone(&observer), Arc::clone(&locks), Arc::clone(&clock));
+        let look = async move {
+            let term = locks.leading_term()?;
+            let seen = observer.observe(LEADER_TIMEOUT).await;
+            let look = Look::of(&seen.state, &seen.conditions, clock.wall().seconds);
+            (locks.leading_term() == Some(term)).then(|| (look, LOOK_INTERVAL + seen.extra_pause()))
+        };
+        look.boxed()
+    };
+    Recorder::new(world, ring, Inbox::of_process(world)).run(Box::new(observe), stop).boxed()
 }
 
 /// Whether this node's certificate, if any, lets it read the journals of all volumes.

@@ -1,7 +1,11 @@
 //! Lists jobs and renders their pages for the dashboard.
 
-use mapreduce::{JobInfo, JobPages, Peers, WorkerAddress};
-use monitor::{ClusterState, Job, Role};
+use mapreduce::{
+    JobInfo, JobPages, Peers, WorkerAddress,
+    internal::{ListedJob, finished_jobs, running_jobs},
+};
+use monitor::{ClusterState, Job, Role, internal::Submission};
+use world::{World, internal::user_name};
 
 /// The number of finished jobs that are listed.
 const RECENT_JOBS: usize = 5;
@@ -13,15 +17,28 @@ fn running_workers(cluster: &ClusterState) -> Vec<WorkerAddress> {
 }
 
 /// The running jobs and, if `finished` is set, the most recent others.
-pub(super) async fn list(peers: &Peers, cluster: &ClusterState, finished: bool) -> Vec<Job> {
+pub(super) async fn list(
+    world: &World,
+    peers: &Peers,
+    cluster: &ClusterState,
+    finished: bool,
+) -> Vec<(Job, Submission)> {
     let workers = running_workers(cluster);
-    let mut jobs = mapreduce::jobs(peers, &workers).await.unwrap_or_default();
+    let mut jobs = running_jobs(peers, &workers).await.unwrap_or_default();
     if finished {
-        let history = mapreduce::history(peers, &workers).await.unwrap_or_default();
-        jobs.retain(|job| history.iter().all(|ended| ended.id != job.id));
+        let history = finished_jobs(peers, &workers).await.unwrap_or_default();
+        jobs.retain(|job| history.iter().all(|ended| ended.info.id != job.info.id));
         jobs.extend(history.into_iter().rev().take(RECENT_JOBS));
     }
-    jobs.into_iter().map(summarize).collect()
+    let now = world.clock.wall().seconds;
+    let describe = move |job: ListedJob| {
+        let user = job.uid.map(|uid| user_name(uid).unwrap_or_else(|| uid.to_string()));
+        let submission =
+            Submission { user, started: Some(job.started(now)), is_killed: job.is_killed() };
+        (summarize(job.info), submission)
+    };
+    // The user database may be on the network.
+    world.blocking(move || jobs.into_iter().map(describe).collect()).await
 }
 
 fn summarize(job: JobInfo) -> Job {

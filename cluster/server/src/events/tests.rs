@@ -1,0 +1,199 @@
+//! Tests of the recorder and the relay on an in-memory registry, and of the settings.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::{FutureExt as _, future::pending};
+use lockservice::testing::LocalLocks;
+use monitor::internal::{Event, Fault, Look};
+use nodes::{Catalog, internal::EventRing};
+use parking_lot::Mutex;
+use world::{
+    World,
+    internal::{
+        background::Owned,
+        notes::{Inbox, Topic},
+    },
+    testing::simulate,
+};
+
+use super::{message::Sender, read_events, recorder::Recorder, relay::Relay, settings::Settings};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+struct Site {
+    world: World,
+    ring: EventRing,
+    /// The subjects that are down.
+    down: Arc<Mutex<Vec<&'static str>>>,
+    _locks: LocalLocks,
+}
+
+impl Site {
+    fn new(world: World) -> Self {
+        let locks = LocalLocks::new(world.clone());
+        let ring = EventRing(Catalog::new(&world, locks.server(), 5 * SECOND));
+        Self { world, ring, down: Arc::default(), _locks: locks }
+    }
+
+    /// Starts a recorder that takes itself for the leader.
+    fn recorder(&self) -> (Arc<Inbox>, Owned) {
+        let (inbox, down) = (Inbox::new(&self.world), Arc::clone(&self.down));
+        let observe = move || {
+            let fault = |it: &&str| Fault {
+                code: "server_down".into(),
+                subject: (*it).into(),
+                ..Fault::default()
+            };
+            let problems = down.lock().iter().map(|it| Event::began(0, it, fault(it))).collect();
+            async { Some((Look { problems, is_complete: true }, 5 * SECOND)) }.boxed()
+        };
+        let recorder = Recorder::new(&self.world, self.ring.clone(), Arc::clone(&inbox));
+        let run = recorder.run(Box::new(observe), pending().boxed());
+        (inbox, Owned::spawn(&self.world, "recorder", run))
+    }
+
+    async fn set_down(&self, subjects: &[&'static str]) {
+        *self.down.lock() = subjects.into();
+        self.world.clock.sleep(20 * SECOND).await;
+    }
+
+    async fn summaries(&self) -> Vec<String> {
+        self.world.clock.sleep(SECOND).await;
+        let (_, events) = read_events(&self.ring, 0, usize::MAX).await.unwrap();
+        events
+            .into_iter()
+            .map(|(_, it)| it.summary.rsplit(": ").next().unwrap().to_owned())
+            .collect()
+    }
+}
+
+#[test]
+fn two_leaders_and_their_successor_record_a_problem_once() {
+    simulate(|world| async move {
+        let site = Site::new(world);
+        let leaders = [site.recorder(), site.recorder()];
+        site.set_down(&["a"]).await;
+        drop(leaders);
+        let _successor = site.recorder();
+        site.set_down(&["a", "b"]).await;
+        site.set_down(&["b"]).await;
+        let (_, events) = read_events(&site.ring, 0, 9).await.unwrap();
+        let kinds: Vec<_> = events.iter().map(|(number, it)| (*number, &*it.kind)).collect();
+        assert_eq!(kinds, [(1, Event::BEGAN), (2, Event::BEGAN), (3, Event::ENDED)]);
+    });
+}
+
+#[test]
+fn history_is_bounded_and_an_old_problem_still_ends() {
+    simulate(|world| async move {
+        let site = Site::new(world);
+        let (inbox, recorder) = site.recorder();
+        site.set_down(&["a"]).await;
+        for number in 0..EventRing::CAPACITY + 5 {
+            inbox.add(Topic::Volume, None, number.to_string());
+            if number % 200 == 0 {
+                site.world.clock.sleep(SECOND).await;
+            }
+        }
+        assert_eq!(site.summaries().await[0], "5");
+        drop(recorder);
+        let _successor = site.recorder();
+        site.set_down(&[]).await;
+        let all = site.summaries().await;
+        assert_eq!((all.len(), &**all.last().unwrap()), (EventRing::CAPACITY, "a"));
+    });
+}
+
+#[test]
+fn what_is_left_out_is_counted() {
+    simulate(|world| async move {
+        let site = Site::new(world);
+        let (inbox, _recorder) = site.recorder();
+        for text in ["drain", "drain", "undrain", "drain"] {
+            inbox.add(Topic::Disk, Some(1), text.to_owned());
+        }
+        (0..300).for_each(|_| inbox.add(Topic::Election, None, "elected".to_owned()));
+        site.world.clock.sleep(1000 * SECOND).await;
+        let all = site.summaries().await;
+        assert_eq!(all[..4], ["drain", "undrain", "drain", "elected"]);
+        let [gap, more] = &all[33..] else { panic!("{all:?}") };
+        assert!(gap.contains("48 events") && more.contains("221 more"), "{all:?}");
+    });
+}
+
+#[test]
+fn one_sender_delivers_and_another_takes_over_after_a_failure_or_a_death() {
+    simulate(|world| async move {
+        let site = Site::new(world);
+        let _recorder = site.recorder();
+        site.set_down(&["old"]).await;
+        let [mut first, mut second] = [(); 2].map(|()| Relay::new(&site.world, site.ring.clone()));
+        let sent = Mutex::new(Vec::new());
+        let deliver = |events: Vec<(_, Event)>| {
+            sent.lock()
+                .push(events.into_iter().map(|(_, it)| it.summary).collect::<Vec<_>>().join("+"));
+            site.world.clock.sleep(SECOND).map(Ok)
+        };
+        first.step(deliver).await.unwrap().unwrap();
+
+        site.set_down(&["old", "a", "b"]).await;
+        let (one, two) = tokio::join!(first.step(deliver), second.step(deliver));
+        assert!(one.unwrap().and(two.unwrap()).is_ok());
+        second.step(deliver).await.unwrap().unwrap();
+
+        site.set_down(&["old", "a", "b", "c"]).await;
+        first.step(|_| async { Err("refused".to_owned()) }).await.unwrap().unwrap_err();
+        second.step(deliver).await.unwrap().unwrap();
+
+        site.set_down(&["old", "a", "b", "c", "d"]).await;
+        let dying = site.world.until(site.world.clock.now() + SECOND, first.step(|_| pending()));
+        assert!(dying.await.is_err());
+        for count in [2, 2, 3, 3] {
+            second.step(deliver).await.unwrap().unwrap();
+            assert_eq!(sent.lock().len(), count);
+            site.world.clock.sleep(30 * SECOND).await;
+        }
+        assert_eq!(*sent.lock(), ["a+b", "c", "d"]);
+    });
+}
+
+#[test]
+fn message_leads_with_the_worst_and_fits_into_a_variable() {
+    let began = |severity: &str| {
+        let text = "\"".repeat(999);
+        let fault = Fault {
+            severity: severity.into(),
+            subject: text.clone(),
+            remedy: text.clone(),
+            ..Fault::default()
+        };
+        (Some(1), Event::began(0, &text, fault))
+    };
+    let mut events = vec![began("warning"); 500];
+    events.extend([began("unavailable"), began("degraded")]);
+    let message = Sender { cluster: 1, name: "host".into() }.about(&events);
+    assert!(message.subject.contains(": unavailable: ") && message.text.contains("482 earlier"));
+    assert!(message.json().to_string().len() < 128 << 10);
+}
+
+#[test]
+fn errors_in_the_settings_show_no_value() {
+    assert!(
+        Settings::parse("\u{feff}webhook = 'https://a/b'\r\n[heartbeat]\r\ncommand = ['a']")
+            .is_ok()
+    );
+    for (text, expected) in [
+        ("", "set either"),
+        ("command = []", "set either"),
+        ("command = ['SECRET']\nwebhook = 'http://SECRET'", "set either"),
+        ("\nwebhook = https://SECRET", "line 2"),
+        ("command = 'SECRET'", "line 1"),
+        ("webhook = 'http://a'\nSECRET = 1", "line 2"),
+        ("webhook = 'file:///SECRET'", "http or https"),
+        ("command = ['a']\noutage_after = '0s'", "outage_after"),
+        ("command = ['a']\n[heartbeat]\ninterval = '1m'", "in [heartbeat], set either"),
+    ] {
+        let error = Settings::parse(text).err().expect(text);
+        assert!(error.contains(expected) && !error.contains("SECRET"), "{error}");
+    }
+}
