@@ -18,6 +18,7 @@ pub(crate) mod quota;
 mod recover;
 #[cfg(test)]
 mod reference_tests;
+mod registry;
 pub(crate) mod s3;
 pub(crate) mod settings;
 mod size;
@@ -37,6 +38,7 @@ pub(crate) use self::mount::{
 pub(crate) use self::mr::{Hadoop, Job, Mr};
 pub(crate) use self::parse::{Invocation, command, parse};
 pub(crate) use self::recover::{LossTarget, Recover, RollbackTarget};
+pub(crate) use self::registry::{LockGuard, Registry, RegistryLock};
 
 /// A distributed file system for Linux with coherent client-side caching.
 ///
@@ -124,6 +126,9 @@ pub(crate) enum Command {
     /// Run one job command for the user at the other end of standard input. Started by a mount.
     #[command(hide = true)]
     JobProxy(JobProxy),
+    /// Run the program of `plumeria registry lock`, and end it if that command dies.
+    #[command(hide = true)]
+    LockGuard(LockGuard),
     /// Report a block server as gone when standard input ends. Started by the server.
     #[command(hide = true)]
     ExitWatcher(Role),
@@ -134,6 +139,11 @@ pub(crate) enum Command {
     ///
     /// Exit codes: 0 healthy, 1 degraded, 3 unavailable. Waits at most 4s for a leader.
     Health(monitor::Health),
+    /// Show what has happened: problems, elections, repairs, and changes by operators.
+    Events(monitor::Events),
+    /// Test the notifications that a node sends when a problem begins or ends.
+    #[command(subcommand)]
+    Notify(monitor::Notify),
     /// Show live rates and latencies of every mount and server.
     #[command(after_long_help = legend::TOP)]
     Top(monitor::Top),
@@ -210,7 +220,7 @@ pub(crate) enum Command {
     Completions(Completions),
     /// Write the manual pages to a directory.
     Manpages(Manpages),
-    /// Read, change and watch nodes of the registry.
+    /// Read, change and watch nodes of the registry, or run a program under a lock.
     #[command(subcommand)]
     Registry(Registry),
     /// Run and manage MapReduce jobs.
@@ -245,6 +255,7 @@ impl Command {
             Self::Backup(it) => !matches!(it, backup::BackupCommand::Restore(_)),
             Self::Stop(_) | Self::Dashboard(_) | Self::Doctor(_) | Self::Csi(_) => false,
             Self::Token(_) | Self::Node(_) | Self::Disk(_) | Self::Cert(_) => false,
+            Self::Notify(_) => false,
             Self::Mr(Mr::Run(_)) => false,
             _ => true,
         }
@@ -342,86 +353,6 @@ pub(crate) struct Watchdog {
 pub(crate) struct Cluster {
     /// A node or data directory, a client configuration file, or a path inside a mount.
     pub(crate) cluster: PathBuf,
-}
-
-/// A registry node.
-#[derive(Args, Debug)]
-pub(crate) struct RegistryNode {
-    /// A node or data directory, a client configuration file, or a path inside a mount.
-    pub(crate) cluster: String,
-    /// Path of the node, for example /mounts.
-    pub(crate) node: String,
-}
-
-#[derive(Subcommand, Debug)]
-pub(crate) enum Registry {
-    /// List a node's children.
-    Ls {
-        #[command(flatten)]
-        at: RegistryNode,
-    },
-    /// Print a node's data.
-    Get {
-        #[command(flatten)]
-        at: RegistryNode,
-    },
-    /// Create a node.
-    Create {
-        #[command(flatten)]
-        at: RegistryNode,
-        /// Node data.
-        #[arg(default_value = "")]
-        data: String,
-        /// Create missing parent nodes.
-        #[arg(short, long)]
-        parents: bool,
-        /// Append an increasing sequence number to the node name.
-        #[arg(long)]
-        sequential: bool,
-    },
-    /// Replace a node's data.
-    Set {
-        #[command(flatten)]
-        at: RegistryNode,
-        /// New node data.
-        data: String,
-        /// Fail unless the node has this version.
-        #[arg(long = "if-version", value_name = "N")]
-        revision: Option<u64>,
-    },
-    /// Delete a node that has no children.
-    Delete {
-        #[command(flatten)]
-        at: RegistryNode,
-        /// Fail unless the node has this version.
-        #[arg(long = "if-version", value_name = "N")]
-        revision: Option<u64>,
-    },
-    /// Print changes to a node. Fails if no change arrives within --timeout.
-    Watch {
-        #[command(flatten)]
-        at: RegistryNode,
-        /// Exit after this many changes.
-        #[arg(long, value_name = "N", default_value_t = u64::MAX, hide_default_value = true)]
-        count: u64,
-        /// Also watch all descendants of the node.
-        #[arg(long)]
-        below: bool,
-    },
-}
-
-impl Registry {
-    /// The CLUSTER argument.
-    pub(crate) fn cluster(&self) -> &str {
-        match self {
-            Self::Ls { at }
-            | Self::Get { at }
-            | Self::Create { at, .. }
-            | Self::Set { at, .. }
-            | Self::Delete { at, .. }
-            | Self::Watch { at, .. } => &at.cluster,
-        }
-    }
 }
 
 #[derive(Subcommand, Debug)]

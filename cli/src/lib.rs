@@ -163,6 +163,9 @@ async fn dispatch(world: World, arguments: Arguments, output: Output) -> Outcome
         Command::Health(request) => {
             command::status::health(&world, &request, timeout, output).await
         }
+        Command::Events(events) => command::events::run(&world, &events, timeout, output).await,
+        Command::Notify(notify) => command::notify::run(&world, &notify, output).await,
+        Command::LockGuard(guard) => command::registry::guard::run(&guard).await,
         Command::Top(top) => command::top::run(&world, &top, output).await,
         Command::Dashboard(dashboard) => command::dashboard::run(&world, &dashboard, output).await,
         Command::Info(info) => command::info::run(&world, &info, timeout, output).await,

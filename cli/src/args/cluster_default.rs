@@ -24,7 +24,7 @@ const DESTRUCTIVE: [(&str, &[&str]); 16] = [
 
 /// The commands that act on this machine's node or remove another one. The working directory does
 /// not change their cluster.
-const OF_THE_NODE: [&str; 7] = [
+const OF_THE_NODE: [&str; 8] = [
     "cert renew",
     "disk add",
     "disk ls",
@@ -32,6 +32,7 @@ const OF_THE_NODE: [&str; 7] = [
     "disk replace",
     "node remove",
     "node revoke",
+    "notify test",
 ];
 
 /// Whether the command `path`, such as `snapshot delete`, can destroy data with these arguments.

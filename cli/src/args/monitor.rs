@@ -1,8 +1,8 @@
-//! The arguments of `plumeria health`, `top`, `dashboard`, `info`, `doctor` and `bench`.
+//! The arguments of `plumeria health`, `events`, `notify`, `top`, `dashboard`, `info`, `doctor` and `bench`.
 
 use std::{path::PathBuf, time::Duration};
 
-use clap::Args;
+use clap::{Args, Subcommand};
 use client::units;
 use world::Address;
 
@@ -29,6 +29,28 @@ pub(crate) struct Health {
     /// Wait until the cluster is healthy, at most for --timeout.
     #[arg(long)]
     pub(crate) wait: bool,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Events {
+    #[command(flatten)]
+    pub(crate) cluster: DefaultCluster,
+    /// Show only what has happened since this time, such as "12h", "yesterday 17:00" or "2030-01-31
+    /// 09:30". Without an offset, it is in your time zone.
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    pub(crate) since: Option<String>,
+    /// Then wait for new events, until Ctrl-C.
+    #[arg(short, long)]
+    pub(crate) follow: bool,
+}
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum Notify {
+    /// Send a test message as the file notify.toml in the node directory says.
+    ///
+    /// That file has one line: webhook = "URL", or command = ["PROGRAM", "ARGUMENT"]. `plumeria run`
+    /// and `plumeria dev` follow its changes.
+    Test(DefaultCluster),
 }
 
 #[derive(Args, Debug)]

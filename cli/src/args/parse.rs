@@ -19,6 +19,15 @@ const CLUSTER_ENV: &str = "PLUMERIA_CLUSTER";
 /// A subcommand with one of these names also has the others of its set.
 const SYNONYMS: [&[&str]; 2] = [&["ls", "list"], &["rm", "remove", "delete"]];
 
+/// Commands that users try, for which the most similar name is the wrong one.
+const GUESSES: [(&[&str], &str); 5] = [
+    (&["restore"], "`undelete` for files, `snapshot revert` or `backup restore` for a volume"),
+    (&["snapshot", "restore"], "`undelete` for files, or `snapshot revert` for a volume"),
+    (&["job"], "`mr`"),
+    (&["jobs"], "`mr ls`"),
+    (&["lock"], "`registry lock` to run a program under a lock, or `locks` to see those of files"),
+];
+
 /// A parsed command line.
 pub(crate) struct Invocation {
     pub(crate) arguments: Arguments,
@@ -48,6 +57,12 @@ fn with_synonyms(command: Command) -> Command {
 
 /// Parses `words`, the first of which is the program's name.
 pub(crate) fn parse(words: &[OsString], find: FindDefault<'_>) -> Result<Invocation, clap::Error> {
+    if let Some((guess, meant)) =
+        GUESSES.iter().find(|(guess, _)| words.get(1..=guess.len()).is_some_and(|it| it == *guess))
+    {
+        let message = format!("there is no command `{}`: use {meant}\n", guess.join(" "));
+        return Err(clap::Error::raw(ErrorKind::InvalidSubcommand, message));
+    }
     let words = hoist_streaming_timeout(words);
     let variable = std::env::var_os(CLUSTER_ENV).filter(|value| !value.is_empty());
     let matches = match_named(&words, variable.is_some());
@@ -234,6 +249,8 @@ mod tests {
             "snapshot schedule",
             "node maintain 3",
             "registry create /a data",
+            "registry lock /a -- echo --json x",
+            "events --since 1h",
             "backup create --key-file k repo",
             "server drain 3",
         ] {
@@ -281,6 +298,15 @@ mod tests {
         assert_eq!(describe("quota delete x"), describe("quota rm x"));
         assert_eq!(describe("node rm x 3"), describe("node remove x 3"));
         assert_eq!(describe("volume remove x a"), describe("volume delete x a"));
+    }
+
+    #[test]
+    fn guessed_commands_lead_to_the_right_ones() {
+        for (line, meant) in
+            [("restore a", "`undelete`"), ("snapshot restore", "revert"), ("job", "`mr`")]
+        {
+            assert!(error(line, true).contains(meant), "{line}");
+        }
     }
 
     #[test]

@@ -62,8 +62,8 @@ fn node_dir() -> Option<PathBuf> {
 pub(crate) fn locate(given: Option<&Path>) -> Outcome<PathBuf> {
     given.map(Path::to_owned).or_else(node_dir).ok_or_else(|| {
         Failure::usage(format!(
-            "there is no node directory in {}: pass one, set PLUMERIA_CLUSTER, or create one with \
-             `plumeria init` or `plumeria join`",
+            "there is no node directory in {}: pass one or the data directory of `plumeria dev`, set \
+             PLUMERIA_CLUSTER, or create one with `plumeria init` or `plumeria join`",
             DEFAULT_DIRS.join(" or ")
         ))
     })

@@ -72,6 +72,12 @@ pub(crate) async fn run(world: &World, dev: &Dev, timeout: Duration, output: Out
         let _ = std::fs::remove_file(record);
     }
     let _dashboard = start_dashboard(world, dev, &dir).await?;
+    let _notifier = server::internal::start_notifier(
+        world,
+        &dir.client(),
+        &dir.root,
+        &client::identity::host_name(),
+    );
     let on_ready = || {
         if !parent::is_background() {
             print_summary(

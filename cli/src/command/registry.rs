@@ -1,5 +1,9 @@
 //! `plumeria registry`: reads, changes and watches registry nodes.
 
+pub(crate) mod guard;
+mod lock;
+mod process_tree;
+
 use std::{sync::Arc, time::Duration};
 
 use client::{
@@ -26,10 +30,15 @@ pub(crate) async fn run(
 ) -> Outcome {
     let client = Client::find(command.cluster())?;
     let access = Remote::new(world, &client, wire::Role::Tool, 0)?.access(world);
-    let session = ClientIdentity::tool("registry").session();
+    let name =
+        if matches!(command, args::Registry::Lock(_)) { "registry lock" } else { "registry" };
+    let session = ClientIdentity::tool(name).session();
     let deadline = world.clock.now() + timeout;
     let clerk = access.services.open_session_until(world, session, deadline).await?;
     clerk.attach(Arc::new(clerk::NoopHolder), None);
+    if let args::Registry::Lock(request) = command {
+        return lock::run(world, &clerk, request, timeout).await;
+    }
     let registry = clerk.registry();
     let request = execute(world, &registry, command, timeout, output);
     // A watch applies the timeout to each change.
@@ -100,6 +109,7 @@ async fn execute(
             output.json(&json!({ "path": at.node }));
             Ok(())
         }
+        args::Registry::Lock(_) => Ok(()),
         args::Registry::Watch { at, count, below } => {
             let scope = if *below { Scope::Below } else { Scope::Node };
             watch(world, registry, &path(&at.node)?, scope, *count, timeout, output).await

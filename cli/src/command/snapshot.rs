@@ -35,9 +35,11 @@ pub(crate) async fn run(
         SnapshotCommand::Create(Named { target, name }) => {
             let target = open(target).await?;
             output.json(&describe(&target.create(name).await?));
-            output.line(&match target.connector.volume().size {
-                Some(_) => format!("took snapshot {name}"),
-                None => format!("took snapshot {name}; mounts show it in .snapshots/{name}"),
+            let volume = target.connector.volume();
+            let took = format!("took snapshot {name} of volume {}", volume.name);
+            output.line(&match volume.size {
+                Some(_) => took,
+                None => format!("{took}; mounts show it in .snapshots/{name}"),
             });
             Ok(())
         }

@@ -10,7 +10,7 @@ use client::{
     failure::{Failure, Kind, Outcome},
 };
 use lockservice::message::Kind as SessionKind;
-use monitor::{ClusterState, Health, Role, Server, Verdict};
+use monitor::{ClusterState, Role, Server, Verdict, internal::Assessment};
 use runtime::membership::Registration;
 use serde_json::{Value, json};
 use server::admin::{
@@ -81,7 +81,7 @@ pub(crate) async fn health(
     let observer = Observer::new(world, &Client::find(&name)?)?.named(&name);
     let (deadline, mut print_at) = (world.clock.now() + timeout, world.clock.now());
     let mut is_first_look = !request.wait;
-    let health = loop {
+    let assessment = loop {
         let began = world.clock.now();
         let observation = observer.observe(timeout.min(LEADER_TIMEOUT)).await;
         let (health, now) = (observation.health(), world.clock.now());
@@ -91,7 +91,7 @@ pub(crate) async fn health(
             continue;
         }
         if !request.wait || health.state == Verdict::Healthy || now >= deadline {
-            break health;
+            break observation.assessment();
         }
         if now >= print_at {
             output.line(&format!("waiting: {}", output::printable(&health.summary)));
@@ -100,9 +100,9 @@ pub(crate) async fn health(
         }
         world.clock.sleep(POLL_INTERVAL).await;
     };
-    print_health(&health, output);
-    output.json(&json!(health));
-    match health.state {
+    print_health(&assessment, output);
+    output.json(&json!(assessment));
+    match assessment.health.state {
         Verdict::Healthy => Ok(()),
         Verdict::Degraded => Err(exit::reported(Kind::Failed)),
         Verdict::Unavailable => Err(exit::reported(Kind::Unreachable)),
@@ -124,18 +124,25 @@ pub(super) async fn observe(
     (observation, unreachable::explain_failure_of(world, name, async { Err(failure) }).await)
 }
 
-/// Prints the verdict, and each problem with its remedy.
-pub(super) fn print_health(health: &Health, output: Output) {
+/// Prints the verdict, each problem and warning with its remedy, and the margin.
+pub(super) fn print_health(Assessment { health, margin, warnings }: &Assessment, output: Output) {
     output.heading(&output::printable(&format!("{}: {}", health.state, health.summary)));
     for problem in &health.problems {
         output.line(&format!("  - {}", output::printable(&problem.summary)));
         output.line(&format!("    remedy: {}", output::printable(&problem.remedy)));
     }
+    for warning in warnings {
+        output.line(&format!("warning: {}", output::printable(&warning.summary)));
+        output.line(&format!("    remedy: {}", output::printable(&warning.remedy)));
+    }
+    if let Some(margin) = margin {
+        output.line(&format!("margin: {margin}"));
+    }
 }
 
 fn print_status(observation: &Observation, with_details: bool, output: Output) {
     let state = &observation.state;
-    print_health(&observation.health(), output);
+    print_health(&observation.assessment(), output);
     if let Some(volume) = state.volume {
         output.line(&format!("capacity: {volume}"));
     }
@@ -233,7 +240,7 @@ pub(super) fn status_json(client: &Client, observation: &Observation) -> Value {
     let Observation { state, survey, coordinators, contents, .. } = observation;
     let mut json = json!({
         "cluster": state.id,
-        "health": observation.health(),
+        "health": observation.assessment(),
         "volume": state.volume,
         "repairs": state.repairs(),
         "coordinators": coordinators.iter().map(CoordinatorRow::json).collect::<Value>(),

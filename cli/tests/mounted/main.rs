@@ -18,6 +18,7 @@ mod copy_range;
 mod csi;
 mod disk_cache;
 mod escapes;
+mod events;
 #[path = "../support/examples.rs"]
 mod examples;
 mod export;
@@ -58,6 +59,7 @@ mod raft;
 mod recover;
 mod refused_writes;
 mod registry;
+mod registry_lock;
 mod released;
 mod reload;
 mod remedy_table;

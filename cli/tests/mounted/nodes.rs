@@ -11,6 +11,7 @@ mod disk_commands;
 mod disks;
 mod machines;
 mod migration;
+mod notifications;
 pub(crate) mod remedies;
 mod rust_example;
 mod users;

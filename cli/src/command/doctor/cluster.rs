@@ -10,6 +10,7 @@ use runtime::reporting::{self, VERSION};
 use server::{
     admin::observer::{LEADER_TIMEOUT, Observer},
     doctor::check::Check,
+    internal::read_events,
 };
 use world::World;
 
@@ -53,7 +54,11 @@ pub(super) async fn examine(world: &World, name: &Path, timeout: Duration) -> Ex
         let check = Check::ok("coordinators", format!("{failure:#}"));
         checks.push(check.error("see \"An unreachable cluster\" in the troubleshooting guide"));
     }
-    checks.extend(health(observation.health()));
+    let assessment = observation.assessment();
+    checks.extend(health(assessment.health));
+    // The check of the clocks is stricter.
+    let warnings = assessment.warnings.into_iter().filter(|it| it.code != "wrong_clock");
+    checks.extend(warnings.map(|it| Check::ok("health", it.summary).warning(it.remedy)));
     let running = observation.state.servers.iter().filter(|server| server.up);
     let answers = join_all(running.map(async |server| {
         let before = reporting::wall_seconds(world);
@@ -70,6 +75,19 @@ pub(super) async fn examine(world: &World, name: &Path, timeout: Duration) -> Ex
     checks.extend(tasks::checks(&processes, &observation.state.servers));
     let status = status::status_json(observer.client(), &observation);
     let mut evidence = vec![("status.json".to_owned(), format!("{status:#}"))];
+    let ring = observer.event_ring(LEADER_TIMEOUT);
+    if observation.contents.is_ok() {
+        let lines = match read_events(&ring, 0, usize::MAX).await {
+            Ok((_, events)) => {
+                events.iter().map(|(number, it)| it.to_json(Some(*number))).collect()
+            }
+            Err(error) => vec![serde_json::json!({ "error": error.to_string() })],
+        };
+        evidence.push((
+            "events.jsonl".to_owned(),
+            lines.iter().map(|it| it.to_string() + "\n").collect(),
+        ));
+    }
     let file = |id: &str, report: &Report| (format!("metrics/{id}.txt"), report.metrics.to_text());
     for (server, report, _) in reports(&answers) {
         evidence.push(file(&format!("{}-{}", server.role.key(), server.node), report));
@@ -154,7 +172,12 @@ fn clocks(answers: &[Answer<'_>]) -> Check {
             Check::ok("clocks", format!("{server} differs from this machine by {skew:.0} s"))
                 .warning("run NTP on all machines; file times and certificates depend on it")
         }
-        _ => Check::ok("clocks", format!("all within {MAX_CLOCK_SKEW_SECONDS} s of this machine")),
+        _ => Check::ok(
+            "clocks",
+            format!(
+                "those of the running servers are all within {MAX_CLOCK_SKEW_SECONDS} s of this machine"
+            ),
+        ),
     }
 }
 

@@ -1,0 +1,53 @@
+//! The process between `plumeria registry lock` and its program. If that command is killed, its lock
+//! goes to another, so this process kills the program first.
+
+use std::{io::ErrorKind, process::Command};
+
+use client::failure::{Kind, OrFail as _, Outcome};
+use runtime::signals::Shutdown;
+use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal, setpgid};
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::process_tree::{self, Tree};
+use crate::{args::LockGuard, output};
+
+/// The exit codes of a shell.
+const NOT_EXECUTABLE: i32 = 126;
+const NOT_FOUND: i32 = 127;
+
+pub(crate) async fn run(LockGuard { holder, program }: &LockGuard) -> Outcome {
+    let cannot = || "cannot watch the holder of the lock".to_owned();
+    // Signals for the program must not end this process before it.
+    let _shutdown = Shutdown::listen()?;
+    let mut terminate = signal(SignalKind::terminate()).or_fail(Kind::Failed, cannot)?;
+    let mut orphaned = signal(SignalKind::user_defined1()).or_fail(Kind::Failed, cannot)?;
+    set_parent_process_death_signal(Some(Signal::USR1)).or_fail(Kind::Failed, cannot)?;
+    let is_held = || Pid::as_raw(getppid()) == *holder;
+    let Some((name, arguments)) = program.split_first().filter(|_| is_held()) else {
+        std::process::exit(1)
+    };
+    let mut tree = Tree::start(Command::new(name).args(arguments)).unwrap_or_else(|error| {
+        output::notice(&format!(
+            "error: cannot run {}: {error}",
+            output::printable(&name.to_string_lossy())
+        ));
+        std::process::exit(if error.kind() == ErrorKind::NotFound {
+            NOT_FOUND
+        } else {
+            NOT_EXECUTABLE
+        })
+    });
+    // A signal to the whole group must leave this process to end those outside it.
+    let _ = setpgid(None, None);
+    while is_held() {
+        tokio::select! {
+            biased;
+            _ = orphaned.recv() => {}
+            // A shell ends at once, while its commands may still be finishing.
+            _ = terminate.recv() => tree.wait_for_all(),
+            ended = tree.wait() => std::process::exit(ended.finish()),
+        }
+    }
+    process_tree::kill_all();
+    std::process::exit(1)
+}
