@@ -80,7 +80,7 @@ pub const QUORUM_INVARIANTS: [&str; 2] = [check::quorum::SEALED, check::quorum::
 pub const READ_REPLICA_INVARIANT: &str = check::replica_reads::LAG;
 
 /// The names of the invariants on the steps of read replicas, a quiet cluster, absent disks, clones
-/// of servers and maintenance.
+/// of servers, maintenance and the history.
 pub const FEATURE_INVARIANTS: &[&str] = &[
     check::replica_reads::STEP,
     check::backups::COMPLETE,
@@ -96,6 +96,7 @@ pub const FEATURE_INVARIANTS: &[&str] = &[
     check::empty_disk::NAME,
     check::cloned_server::NAME,
     check::maintenance::NAME,
+    check::history::NAME,
 ];
 
 /// The name of the count of recoverers that were killed after they had read a quorum.

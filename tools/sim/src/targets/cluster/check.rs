@@ -15,6 +15,7 @@ pub(super) mod empty_disk;
 pub(super) mod fenced;
 pub(super) mod foreign;
 pub(super) mod fsck;
+pub(super) mod history;
 pub(super) mod latest;
 pub(super) mod loans;
 pub(super) mod lock_held;

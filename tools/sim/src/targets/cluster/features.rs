@@ -30,6 +30,8 @@ pub(super) struct Features {
     pub(super) has_reloads: bool,
     /// Every other client starts on a slow link, which lasts until the network is healed.
     pub(super) has_slow_clients: bool,
+    /// The coordinators record the cluster's history.
+    pub(super) has_history: bool,
 }
 
 impl Features {
@@ -50,6 +52,7 @@ impl Features {
                 has_outages: rng.chance(70),
                 has_reloads: rng.chance(50),
                 has_slow_clients: rng.chance(25),
+                has_history: rng.chance(25),
             },
             Scope::Files => Self {
                 takes_snapshots: seed % 4 == 1,
@@ -64,6 +67,7 @@ impl Features {
                 has_outages: rng.chance(50),
                 has_reloads: rng.chance(50),
                 has_slow_clients: rng.chance(25),
+                has_history: false,
             },
         }
     }

@@ -187,7 +187,7 @@ async fn report_crash(world: &World, locks: &Router, dead: u64) {
     }
 }
 
-fn lock_service(world: &World, addr: NodeAddr, params: &MountParams<'_>) -> Arc<Router> {
+pub(super) fn lock_service(world: &World, addr: NodeAddr, params: &MountParams<'_>) -> Arc<Router> {
     let net = &params.servers.net;
     let members = params.coordinators.members().iter().map(|(number, remote, service_slot)| {
         let connection = LockConnection {

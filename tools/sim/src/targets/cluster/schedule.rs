@@ -6,6 +6,7 @@ mod drill;
 mod export;
 mod finish;
 mod half_failure;
+mod history;
 mod nemesis;
 mod operator;
 mod outage;
@@ -109,6 +110,8 @@ pub(super) struct Schedule {
     operator: OperatorState,
     /// `None` if the coordinators run no services.
     services: Option<StopSignal>,
+    /// `None` if they record no history.
+    history: Option<Arc<Mutex<history::Seen>>>,
     coordinators: Coordinators,
     recorder: Arc<Mutex<Recorder>>,
     observers: Observers,
@@ -189,6 +192,7 @@ impl Schedule {
             domains: BTreeMap::new(),
             operator: OperatorState::default(),
             services: (scope == Scope::Cluster).then(|| StopSignal::new(false)),
+            history: features.has_history.then(Arc::default),
             rng,
             coordinators,
             recorder: Arc::new(Mutex::new(Recorder::new(options.lines))),
@@ -438,6 +442,7 @@ impl Schedule {
     /// Acts as a supervisor: restarts servers that exited or lost power, and replaces clients that
     /// have failed permanently. Returns whether there were any.
     fn supervise(&mut self) -> bool {
+        self.history.iter().for_each(|seen| seen.lock().down.clone_from(&self.down));
         self.start_services();
         self.start_publisher();
         let powered_off = self.servers.disks().filter(|(_, disk)| disk.is_dead());

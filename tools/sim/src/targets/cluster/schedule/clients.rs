@@ -26,6 +26,14 @@ impl Schedule {
         mount::connector(world, addr, &self.mount_params(0, None))
     }
 
+    pub(super) fn lock_service(
+        &mut self,
+        world: &World,
+        addr: NodeAddr,
+    ) -> Arc<dyn lockservice::Service> {
+        mount::lock_service(world, addr, &self.mount_params(0, None))
+    }
+
     pub(super) fn start_mount(&mut self, client: u64, replaces: Option<u64>) -> Mount {
         let skew = skew(&mut self.rng, self.drift);
         Mount::start(CLIENTS + client, skew, self.mount_params(client, replaces))

@@ -64,6 +64,7 @@ impl Schedule {
             self.check_clone()?;
         }
         self.stop_services()?;
+        self.check_history()?;
         let report = self.run_fsck()?;
         self.judge(fsck::NAME, fsck::damage(&report))?;
         if checks_cleanup {

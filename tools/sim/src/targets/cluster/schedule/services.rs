@@ -1,9 +1,10 @@
 //! The work that coordinators do as clients of their own cluster: recovering dead sessions, freeing
-//! orphans, and finding the servers that journals need.
+//! orphans, finding the servers that journals need, and recording the history.
 
 use std::sync::Arc;
 
 use blockstore::map::MapService as _;
+use futures_util::{FutureExt as _, future::OptionFuture};
 use world::watch;
 
 use super::Schedule;
@@ -18,12 +19,14 @@ pub(super) type StopSignal = watch::Sender<bool>;
 impl Schedule {
     /// Starts the services of the coordinators that have just started.
     pub(super) fn start_services(&mut self) {
-        for Process { index, world, locks, map } in self.coordinators.take_started() {
+        for process in self.coordinators.take_started() {
             let Some(stop) = self.services.as_ref().map(StopSignal::subscribe) else { continue };
             let stopped = || {
                 let mut stop = stop.clone();
                 async move { drop(stop.wait_for(|stop| *stop).await) }
             };
+            let record = OptionFuture::from(self.record_history(&process, stopped().boxed()));
+            let Process { index, world, locks, map } = process;
             let connector = self.connector(&world, COORDINATORS[index]);
             let connect = move || connector.clone();
             client::guard_journals(&map, connect.clone());
@@ -37,7 +40,7 @@ impl Schedule {
             let sweep =
                 client::run_orphan_sweeper(world.clone(), locks, catalog, connect, stopped());
             world.spawn("services", async move {
-                tokio::join!(biased; recover, sweep);
+                tokio::join!(biased; recover, sweep, record);
                 drop(stop);
             });
         }
