@@ -45,12 +45,12 @@ web.serve_forever()
 "#;
 
 /// Defines `$web` and `$smtp`; `has TEXT FILE`; `settings DIR TEXT`, which replaces `notify.toml`; and
-/// `told DIR TEXT`, which looks for an event.
+/// `logged DIR TEXT`, which looks for an event.
 pub(crate) const PRELUDE: &str = r#"
 await test -e receivers; . ./receivers; umask 022
 has() { grep -qs -- "$1" $2; }
 settings() { echo "$2" >$1/notify.new; mv $1/notify.{new,toml}; }
-told() { $P events $1 >history && has "$2" history; }
+logged() { $P events $1 >history && has "$2" history; }
 "#;
 
 pub(crate) fn start_receivers(cluster: &Cluster) -> Background {
@@ -72,11 +72,11 @@ fn history_is_followed_and_survives_a_restart() {
         &["--no-dashboard", "--coordinators", "3"],
         r#"$P events data --follow --json >followed & trap "kill $!" EXIT
         $P volume create data team; await has '"kind":"volume".*team' followed
-        key=$($P s3 key create data --user 7:7 --json); await told data 'key .*was created'
+        key=$($P s3 key create data --user 7:7 --json); await logged data 'key .*was created'
         secret=$(python3 -c 'import json, sys; print(json.loads(sys.argv[1])["secret_access_key"])' "$key")
         $P mount data mnt2 --detach --json >mounted
         kill -9 $(python3 -c 'import json; print(json.load(open("mounted"))["pid"])')
-        await told data 'session_lost .*mnt2'; $P umount --force mnt2
+        await logged data 'session_lost .*mnt2'; $P umount --force mnt2
         $P events data --json >before; has '"kind":"election"' before
 
         $P stop data; $P dev data mnt --detach --no-dashboard; $P volume delete data team
@@ -103,7 +103,7 @@ fn mail_of_the_guide_is_sent_and_faults_are_named() {
         settings data "command = ['false']"; fails_with 'exit status: 1' $P notify test data
         chmod 666 data/notify.toml; fails_with 'other users can change it' $P notify test data
         $P stop data; $P dev data mnt --detach --no-dashboard
-        await told data 'warning .*could not be sent'; $P health data --wait | grep 'warning: .*other users'
+        await logged data 'warning .*could not be sent'; $P health data --wait | grep 'warning: .*other users'
         settings data "webhook = '$web/later'"; await has 'problem_ended.*notification_failed\|notification_failed.*ended after' later"#,
     );
 }

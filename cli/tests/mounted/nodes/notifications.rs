@@ -25,7 +25,7 @@ fn problem_is_sent_once_and_a_lost_majority_by_the_rest() {
         for node in a b c; do settings $node "webhook = '$web/chat'
             outage_after = '4s'"; done
         await $P registry get a /cluster/event-state/notified
-        $P node resume a c; $P volume create b team; await told a 'team.*(by node 2)'; ! has maintenance history || false
+        $P node resume a c; $P volume create b team; await logged a 'team.*(by node 2)'; ! has maintenance history || false
         has 'has joined as .*(by node 3)' history
         fails_with denied $P events client; fails_with denied $P registry create client /cluster/events/99999
         settings client "command = ['true']"; fails_with 'role coordinator' $P notify test client
@@ -36,7 +36,7 @@ fn problem_is_sent_once_and_a_lost_majority_by_the_rest() {
     cluster.stop("a");
     check(
         &cluster,
-        r#"await has 'problem_began.*coordinator 1' chat; await told b 'election.*coordinator [23] leads'
+        r#"await has 'problem_began.*coordinator 1' chat; await logged b 'election.*coordinator [23] leads'
         margin() { { $P health b || true; } | grep -x "margin: $1" >/dev/null; }
         await margin 'all data has at least 2 copies; no machine may fail'
         [ -z "$(grep -o '"number":[0-9]\+' chat | sort | uniq -d)" ]"#,
@@ -48,6 +48,6 @@ fn problem_is_sent_once_and_a_lost_majority_by_the_rest() {
     check(
         &cluster,
         r#"await has 'ended after.*as c sees it' chat; await has 'ended after[^"]*coordinator 1' chat
-        told a team"#,
+        logged a team"#,
     );
 }
