@@ -178,7 +178,7 @@ impl Notifier {
 
     /// Without a majority nothing is recorded, and no sender can be chosen.
     async fn report_outages(&self, observer: &Observer, hook: &Hook, after: Duration) {
-        let (clock, mut since, mut told) = (&self.world.clock, None, None::<Event>);
+        let (clock, mut since, mut reported) = (&self.world.clock, None, None::<Event>);
         let mut gone_at = None;
         loop {
             let began = (clock.now(), clock.wall().seconds);
@@ -186,7 +186,7 @@ impl Notifier {
             let outage = outage_in(&observation);
             since = outage.as_ref().and(since.or(Some(began)));
             gone_at = gone_at.or(Some(began.1)).filter(|_| outage.is_none());
-            let event = match (&told, outage.zip(since), gone_at) {
+            let event = match (&reported, outage.zip(since), gone_at) {
                 (None, Some((problem, (start, time))), _) if clock.now().since(start) >= after => {
                     let Problem { code, severity, summary, remedy } = problem;
                     let (code, severity) = (code.to_owned(), severity.to_string());
@@ -203,7 +203,7 @@ impl Notifier {
             if let Some(event) = event {
                 match hook.deliver(&self.world, &self.sender.about(&[(None, event.clone())])).await
                 {
-                    Ok(()) => told = Some(event).filter(|it| it.kind == Event::BEGAN),
+                    Ok(()) => reported = Some(event).filter(|it| it.kind == Event::BEGAN),
                     Err(problem) => {
                         tracing::warn!("cannot report the state of the majority: {problem}");
                     }

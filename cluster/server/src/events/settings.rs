@@ -87,7 +87,7 @@ fn duration(key: &str, text: Option<String>, default: Duration) -> Result<Durati
     valid.ok_or_else(|| format!("{key} must be a time from 1s to a year, such as \"5m\""))
 }
 
-/// Whoever can write the file chooses a program that this process runs.
+/// Any user who can write the file chooses a program that this process runs.
 fn read(path: &Path) -> std::io::Result<String> {
     if !path.metadata()?.is_file() {
         return Err(std::io::Error::other("it is no regular file"));
