@@ -84,6 +84,8 @@ define! {
          none.";
     OPERATION_ERRORS: Counter "plumeria_operation_errors_total" {errno}
         "Requests that failed with EIO or ENOSPC.";
+    RECENT_OPERATION_ERRORS: Gauge "plumeria_recent_operation_errors" {errno}
+        "Requests that failed with EIO or ENOSPC in the last hour.";
     SLOW_OPERATIONS: Counter "plumeria_slow_operations_total"
         "Requests that were logged as slow.";
     FILE_BYTES: Counter "plumeria_file_bytes_total" {direction}
@@ -122,6 +124,8 @@ define! {
         "Time from the headers of a request to those of its response.";
     S3_RESPONSES: Counter "plumeria_s3_responses_total" {class}
         "Responses with the status 2xx, 3xx, 4xx or 5xx.";
+    S3_RECENT_RESPONSES: Gauge "plumeria_s3_recent_responses" {class}
+        "Responses in the last 15 minutes.";
     S3_BYTES: Counter "plumeria_s3_bytes_total" {direction}
         "Data that S3 clients have read or written, with headers.";
     S3_CONNECTIONS: Gauge "plumeria_s3_connections"
@@ -158,6 +162,8 @@ define! {
         "The free space of that file system.";
     RAFT_TERM: Gauge "plumeria_raft_term" {group}
         "The current term, which increases with every election.";
+    RAFT_RECENT_ELECTIONS: Gauge "plumeria_raft_recent_elections" {group}
+        "By how much the term has increased in the last 15 minutes.";
     RAFT_IS_LEADER: Gauge "plumeria_raft_is_leader" {group}
         "1 on the leader of the group, otherwise 0.";
     RAFT_COMMIT_INDEX: Gauge "plumeria_raft_commit_index" {group}

@@ -5,6 +5,7 @@
 
 pub mod catalog;
 mod histogram;
+mod recent;
 mod snapshot;
 mod text;
 pub mod waits;
@@ -12,6 +13,12 @@ pub mod waits;
 pub use histogram::{Distribution, Histogram};
 pub use snapshot::Snapshot;
 pub use text::CONTENT_TYPE;
+
+/// Items for Plumeria's own crates. They are no part of the API.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::recent::Recent;
+}
 
 use prometheus::core::{Atomic as _, AtomicU64};
 

@@ -9,6 +9,7 @@ use std::{
 
 use crate::{
     harness::{Cluster, describe, eventually, is_mounted, plumeria},
+    monitoring::warnings::await_warning,
     shell::sh,
     undelete::PRELUDE,
 };
@@ -71,6 +72,7 @@ fn mount_recovers_from_enospc() {
     let error = error.expect("800 MiB in three copies do not fit");
     assert_eq!(error.raw_os_error(), Some(ENOSPC), "{error} after {} files", written.len());
     assert!(written.len() > 10, "only {} files were written", written.len());
+    await_warning(&cluster, "with ENOSPC");
     assert!(fs::read(cluster.path("mnt/first")).unwrap() == vec![3; MIB]);
     for path in &written {
         assert!(fs::read(path).unwrap() == vec![7; 4 * MIB], "{}", path.display());

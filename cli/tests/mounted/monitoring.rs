@@ -3,6 +3,7 @@
 mod doctor;
 mod logs;
 mod usage;
+pub(crate) mod warnings;
 
 use std::{
     fs,

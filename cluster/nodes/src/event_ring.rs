@@ -1,4 +1,4 @@
-//! Stores the cluster's history in the registry: the last events by their numbers, and three records.
+//! Stores the cluster's history in the registry: the last events by their numbers, and some records.
 //!
 //! A writer creates the entry after the last one that it has read, and fails if that exists. So it has
 //! seen every earlier event, and can tell whether an attempt with an unknown outcome has succeeded.
@@ -34,6 +34,8 @@ pub enum EventRecord {
     Problems,
     /// How far notifications were sent.
     Notified,
+    /// The quotas that are nearly used up.
+    Quotas,
     /// What operators have acknowledged. Unlike the others, every node may read it.
     Acknowledged,
 }
@@ -44,6 +46,7 @@ impl EventRecord {
         match self {
             Self::Problems => (STATE, "problems"),
             Self::Notified => (STATE, "notified"),
+            Self::Quotas => (STATE, "quotas"),
             Self::Acknowledged => ("/cluster", "acknowledged"),
         }
     }

@@ -3,17 +3,20 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use client::failure::{Kind, OrFail as _, Outcome};
-use metrics::{Snapshot, catalog};
+use metrics::{Snapshot, catalog, internal::Recent};
 use monitor::{Probes, Report, Reporter};
+use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
 use wire::internal::Detour;
-use world::{Address, World, internal::background};
+use world::{Address, Time, World, internal::background};
 
 /// The release. All crates of the workspace share it.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The detours that a report names. That of a mount must fit into a lease renewal.
 const MAX_DETOURS: usize = 16;
 const MAX_FAILING_TASKS: usize = 4;
+
+static RECENT: Mutex<Recent> = Mutex::new(Recent::new());
 
 /// Builds a report from the metrics of the process, and from those that `collect` adds.
 pub fn report(
@@ -54,6 +57,7 @@ pub fn report(
         metrics.set_labeled(&catalog::TASK_FAILING, task, world.clock.now().since(since).as_secs());
     }
     collect(&mut metrics);
+    RECENT.lock().add_gauges(&mut metrics, world.clock.now().since(Time::ZERO));
     let version = VERSION.to_owned();
     Report { version, time: wall_seconds(world), not_ready, metrics, peers: Vec::new() }
 }

@@ -4,6 +4,7 @@
 pub(crate) mod acknowledge;
 pub mod cluster_state;
 mod connect;
+pub(crate) mod filling_quotas;
 pub(crate) mod leaving;
 pub(crate) mod notified;
 pub mod observer;

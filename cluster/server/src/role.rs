@@ -15,4 +15,5 @@ pub(crate) mod generation;
 pub(crate) mod limitations;
 mod publisher;
 mod quota_reader;
+mod quota_watch;
 pub(crate) mod rollback;

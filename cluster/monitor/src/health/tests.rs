@@ -196,9 +196,9 @@ fn every_code_has_a_row_in_the_guide_and_an_alert_rule() {
         assert!(!is_advice(code) || check.notice != Notice::Message, "{code}");
         explained.extend(alerts);
     }
-    let of_rates = guide.split("\n\n").find(|it| it.starts_with("Only Prometheus")).unwrap();
+    explained.push("PlumeriaNotMonitored");
     for alert in rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")) {
-        assert!(explained.contains(&alert) || of_rates.contains(alert), "no check has {alert}");
+        assert!(explained.contains(&alert), "no check has {alert}");
     }
 }
 

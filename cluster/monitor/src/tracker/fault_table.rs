@@ -187,6 +187,10 @@ impl Site {
             "failed-backup" => {
                 warnings.push(warning("backup_failed", "repository").until_acknowledged(1));
             }
+            "full-quota" => warnings.push(warning("quota_filling", "quota /a")),
+            "failed-calls" => warnings.push(warning("calls_failed", MOUNT)),
+            "failed-requests" => warnings.push(warning("s3_requests_failing", MOUNT)),
+            "elections" => warnings.push(warning("frequent_elections", "")),
             "power-cut" => warnings.push(warning("cluster_off", "outage")),
             "clean-stop" => warnings.push(warning("cluster_stopped", "outage")),
             "no-backup" => warnings.push(warning("no_backup", "volume main")),
@@ -374,6 +378,10 @@ const FAULTS: &[(&str, &str, &[&str])] = &[
         &["warning: failed backup", "ended after 55 s: failed backup"],
     ),
     ("power cut", "600 power-cut", &["warning: power cut"]),
+    ("filling quota", "600 full-quota", &["warning: full quota", "ended*full quota"]),
+    ("failed calls", "600 failed-calls", &["warning: failed calls"]),
+    ("failing gateway", "600 failed-requests", &["warning: failed requests", "ended"]),
+    ("changing leaders", "600 elections", &["warning: elections"]),
     ("advice", "600 clean-stop no-backup old-release", &[]),
     ("renewed certificate", "60 overdue:90", &["not being renewed", HEALTHY]),
     (

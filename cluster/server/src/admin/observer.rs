@@ -6,6 +6,7 @@ mod half_failures;
 mod jobs;
 pub(crate) mod margin;
 mod model;
+mod rates;
 mod releases;
 mod reports;
 mod schedules;
@@ -53,6 +54,7 @@ use world::{Time, World};
 
 use self::{reports::Answer, voters::Voters};
 use super::{
+    filling_quotas::FillingQuotas,
     notified::Notified,
     raft_groups::MAP,
     rows::{CoordinatorRow, ServerRow, SessionRow},
@@ -99,6 +101,7 @@ pub struct Contents {
     volumes: Arc<snapshot::Catalog>,
     backups: Vec<backups::Record>,
     pub(crate) notified: Option<Notified>,
+    quotas: FillingQuotas,
     /// The beginnings of the recorded problems that have not ended.
     open: Vec<Event>,
     receipts: Vec<String>,
@@ -227,7 +230,9 @@ impl Observer {
                 conditions.backups = backups::ages(&contents.backups);
                 conditions.standbys = backups::standby_ages(&contents.backups);
                 self.add_findings(&state, &survey, contents, &mut conditions).await;
-                let margin = |view| margin::of((view, &contents.map), &survey, &state, &conditions);
+                let replies = || survey.replies().map(|(_, _, reply)| reply);
+                let margin =
+                    |view| margin::of((view, &contents.map), replies(), &state, &conditions);
                 conditions.margin = contents.view.as_ref().map(margin);
             }
             Err(_) => {
@@ -270,6 +275,8 @@ impl Observer {
         let has_records = contents.view.is_some() && !contents.lacks_records;
         conditions.warnings = [
             warnings::all(&answers, sessions, conditions),
+            rates::warnings(&answers, sessions),
+            contents.quotas.warnings(),
             Vec::from_iter(contents.notified.as_ref().and_then(|it| it.warning(cluster))),
             Vec::from_iter(downtime::warning(&answers, now)),
             backups::warnings(&contents.backups, if has_records { &volumes } else { &[] }, cluster),
@@ -342,9 +349,10 @@ impl Observer {
         let records = Catalog::new(&self.world, locks.clone(), LEADER_TIMEOUT);
         let now = self.world.clock.wall().seconds;
         let ring = self.event_ring(LEADER_TIMEOUT);
-        let (backups, notified, tracker, receipts) = tokio::join!(
+        let (backups, notified, quotas, tracker, receipts) = tokio::join!(
             backups::read(&records, VolumeRef::all(&volumes), now),
             ring.record(EventRecord::Notified),
+            ring.record(EventRecord::Quotas),
             ring.record::<Tracker>(EventRecord::Problems),
             ring.record(EventRecord::Acknowledged),
         );
@@ -362,6 +370,7 @@ impl Observer {
             volumes,
             backups: unless_unreachable(backups)?,
             notified: if_permitted(notified)?,
+            quotas: if_permitted(quotas)?.unwrap_or_default(),
             open: if_permitted(tracker)?.map(Tracker::into_open).unwrap_or_default(),
             receipts: if_permitted(receipts)?.unwrap_or_default(),
             lacks_records,

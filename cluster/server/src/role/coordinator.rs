@@ -117,7 +117,7 @@ impl Coordinator {
         let server = super::enrollment::server(world, me, config, &follower, &locks[0])?;
         let server = add_services(world, server, &lock_hosts[0], &locks[0], &map);
         let quotas = super::quota_reader::Reader::new(world, &config.client, &follower);
-        let server = monitor::quota_rpc::add_to(server, quotas);
+        let server = monitor::quota_rpc::add_to(server, quotas.clone());
         let serving = monitor::rpc::add_to(server, reporter.clone())
             .service(mesh.service())
             .serve(&endpoint.listen)
@@ -125,8 +125,14 @@ impl Coordinator {
             .or_fail(Kind::Failed, cannot)?;
         let address = &endpoint.advertise;
         tracing::info!(node = config.node, %address, version = VERSION, "coordinator started");
-        let publisher =
-            Publisher::start(world, &config.client, &follower, map.clone(), locks[0].clone());
+        let publisher = Publisher::start(
+            world,
+            &config.client,
+            &follower,
+            map.clone(),
+            locks[0].clone(),
+            quotas,
+        );
         Ok(Self {
             world: world.clone(),
             node: config.node,

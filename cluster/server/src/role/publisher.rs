@@ -1,6 +1,7 @@
 //! Runs the clients inside a coordinator: the publisher for read replicas while it leads the map,
 //! and the recoverer of dead sessions and the orphan sweeper while it leads the lock service. Also
-//! tells the lock service of outages of the block servers, and records the cluster's history.
+//! reports outages of the block servers to the lock service, watches the quotas, and records the
+//! cluster's history.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -21,6 +22,7 @@ use world::{
     internal::{background, notes::Inbox},
 };
 
+use super::{quota_reader::Reader, quota_watch::QuotaWatch};
 use crate::{
     admin::observer::{LEADER_TIMEOUT, Observer},
     events::recorder::{LOOK_INTERVAL, REGISTRY_TIMEOUT, Recorder},
@@ -39,12 +41,13 @@ pub(crate) struct Publisher {
 }
 
 impl Publisher {
-    pub(crate) fn start(
+    pub(super) fn start(
         world: &World,
         client: &Client,
         members: &Arc<Follower>,
         map: Arc<MapServer>,
         locks: Arc<lockservice::Server>,
+        quotas: Arc<Reader>,
     ) -> Self {
         let ((stop, stopped), (end, ended)) = (oneshot::channel(), oneshot::channel());
         let remote = Remote::of_coordinator(world, client, Arc::clone(members));
@@ -57,11 +60,23 @@ impl Publisher {
         });
         let stopped = stopped.map(drop).shared();
         let connect = move || connect();
-        if can_read_volumes(world) {
+        let can_read = can_read_volumes(world);
+        if can_read {
             client::guard_journals(&map, connect.clone());
         }
-        let record =
-            record_events(world, client, members, Arc::clone(&locks), stopped.clone().boxed());
+        let remote = Remote::of_coordinator(world, client, Arc::clone(members));
+        let observer = Arc::new(Observer::of_coordinator(world, client, remote));
+        if can_read {
+            let ring = observer.event_ring(REGISTRY_TIMEOUT);
+            let watch =
+                QuotaWatch { world: world.clone(), reader: quotas, ring, locks: locks.clone() };
+            background::spawn(
+                world,
+                "quotas",
+                select(watch.run().boxed(), stopped.clone()).map(drop),
+            );
+        }
+        let record = record_events(world, observer, Arc::clone(&locks), stopped.clone().boxed());
         let recover = client::run_recoverer(
             world.clone(),
             Arc::clone(&locks),
@@ -106,13 +121,10 @@ impl Publisher {
 /// The coordinator that leads the home shard of the locks also observes the cluster.
 fn record_events(
     world: &World,
-    client: &Client,
-    members: &Arc<Follower>,
+    observer: Arc<Observer>,
     locks: Arc<lockservice::Server>,
     stop: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, ()> {
-    let remote = Remote::of_coordinator(world, client, Arc::clone(members));
-    let observer = Arc::new(Observer::of_coordinator(world, client, remote));
     let ring = observer.event_ring(REGISTRY_TIMEOUT);
     let clock = Arc::clone(&world.clock);
     let observe = move || {

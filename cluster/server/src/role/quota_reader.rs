@@ -1,4 +1,4 @@
-//! Reads the quotas of a volume in a coordinator, for the dashboard.
+//! Reads the quotas of a volume in a coordinator, for monitoring.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -6,7 +6,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use blockstore::{Fence, client::ClientConfig};
+use blockstore::{Fence, client::ClientConfig, snapshot::Catalog};
 use client::{
     Cluster, VolumeRef,
     config::Client,
@@ -17,7 +17,7 @@ use client::{
 use fs::quota::Quota;
 use monitor::{QuotaUsage, quota_rpc::QuotaReader};
 use tokio::sync::Semaphore;
-use world::{Time, World};
+use world::World;
 
 /// Limit on the time for one volume, including the wait for other requests.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -41,11 +41,18 @@ impl Reader {
         })
     }
 
-    async fn read(&self, name: &str, deadline: Time) -> Outcome<Vec<QuotaUsage>> {
+    fn services(&self) -> &Cluster {
+        self.services.get_or_init(|| self.remote.access(&self.world).services)
+    }
+
+    pub(super) async fn catalog(&self) -> Outcome<Arc<Catalog>> {
+        let catalog = self.services().map.catalog(self.world.clock.now() + TIMEOUT).await;
+        catalog.or_fail(Kind::Unreachable, || "cannot list the volumes".into())
+    }
+
+    async fn read(&self, name: &str) -> Outcome<Vec<QuotaUsage>> {
         let _permit = self.one_at_a_time.acquire().await;
-        let services = self.services.get_or_init(|| self.remote.access(&self.world).services);
-        let catalog = services.map.catalog(deadline).await;
-        let catalog = catalog.or_fail(Kind::Unreachable, || "cannot list the volumes".into())?;
+        let (services, catalog) = (self.services(), self.catalog().await?);
         let volume = VolumeRef::find(&catalog, name)?;
         volume.require_file_system()?;
         let config = ClientConfig { volume: volume.handle, ..ClientConfig::new(Fence(0)) };
@@ -75,7 +82,7 @@ fn describe(volume: &VolumeRef, quota: Quota, path: Option<Vec<u8>>) -> QuotaUsa
 impl QuotaReader for Reader {
     async fn quotas(&self, volume: &str) -> Result<Vec<QuotaUsage>, String> {
         let deadline = self.world.clock.now() + TIMEOUT;
-        let read = self.world.until(deadline, self.read(volume, deadline)).await;
+        let read = self.world.until(deadline, self.read(volume)).await;
         let read = read.map_err(|_| "the block servers do not answer in time".to_owned())?;
         read.map_err(|failure| format!("{failure:#}"))
     }
