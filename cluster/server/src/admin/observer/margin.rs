@@ -11,11 +11,12 @@ use blockstore::{
         link::{Chain, ReplicaState},
     },
 };
-use client::coordinators::survey::Survey;
 use monitor::{
     ClusterState, Conditions, DiskFault, Finding, Machine, Role, Server, SessionState,
     internal::Margin,
 };
+
+use replica::NodeReport;
 
 use super::model;
 use crate::admin::rows::ServerRow;
@@ -68,14 +69,14 @@ impl Working {
     }
 }
 
-pub(super) fn of(
+pub(super) fn of<'a>(
     map: (&MapView, &MapStatus),
-    survey: &Survey,
+    coordinators: impl Iterator<Item = &'a NodeReport>,
     state: &ClusterState,
     conditions: &Conditions,
 ) -> Margin {
     let working = Working::of(state, conditions);
-    let statuses = survey.replies().flat_map(|(_, _, reply)| &reply.groups).map(|it| &it.status);
+    let statuses = coordinators.flat_map(|reply| &reply.groups).map(|it| &it.status);
     let groups = statuses.filter(|it| it.role.is_ready_leader()).map(|leader| {
         let voters =
             leader.voters.iter().filter_map(|it| working.machines.get(&(Role::Coordinator, it.0)));
@@ -88,19 +89,24 @@ pub(super) fn of(
     }
 }
 
-/// The margin of the block servers, as far as the volume map knows it. Each failure domain counts as
-/// a machine.
+/// The margin as far as the volume map and the running `coordinators` know it. `machines` must have
+/// all their servers.
 #[must_use]
-pub fn margin_of_map(view: &MapView, status: &MapStatus, servers: Vec<ServerInfo>) -> Margin {
-    let servers = servers.into_iter().map(|info| model::block_server(&ServerRow(info))).collect();
-    let (state, mut conditions) =
-        (ClusterState { servers, ..ClusterState::default() }, Conditions::default());
-    let machine = |it: &Server| {
-        let name = if it.domain.is_empty() { it.to_string() } else { it.domain.clone() };
-        Machine::new(it.node, name, vec![(it.role, it.node)])
-    };
-    conditions.machines = state.servers.iter().map(machine).collect();
-    of_data((view, status), &Working::of(&state, &conditions), &state, &conditions)
+pub fn margin_of_map(
+    map: (&MapView, &MapStatus),
+    servers: Vec<ServerInfo>,
+    coordinators: &[NodeReport],
+    machines: Vec<Machine>,
+) -> Margin {
+    let blocks = servers.into_iter().map(|info| model::block_server(&ServerRow(info)));
+    let running = coordinators.iter().filter_map(|it| it.groups.first());
+    let running =
+        running.map(|it| model::server(Role::Coordinator, it.status.me.0, String::new(), true));
+    let state =
+        ClusterState { servers: blocks.chain(running).collect(), ..ClusterState::default() };
+    let mut conditions = Conditions::default();
+    conditions.machines = machines;
+    of(map, coordinators.iter(), &state, &conditions)
 }
 
 fn of_data(

@@ -162,6 +162,15 @@ impl Coordinators {
         }
     }
 
+    /// Cuts the power of one coordinator, until [`Self::switch_on`].
+    pub(super) fn switch_off(&mut self, member_index: usize) {
+        self.quorum.group.kill(member_index, raft::Fault::PowerLoss);
+    }
+
+    pub(super) fn switch_on(&mut self, member_index: usize) {
+        self.quorum.group.restart(member_index);
+    }
+
     /// Returns the live sessions of the mounts of the main volume that some replica lists.
     pub(super) fn mount_sessions(&self) -> BTreeSet<SessionId> {
         let rows = self.quorum.replicas.iter().flat_map(|it| it.lock().table.list_sessions());

@@ -78,9 +78,7 @@ pub(super) fn run(schedule: &mut Schedule) -> Result<(), Error> {
     let writers = [start_writer(schedule), start_writer(schedule)];
     await_files(schedule, &writers)?;
     await_recovery(schedule)?;
-    for server in margin::use_up(schedule, true, |it| await_files(it, &writers))? {
-        schedule.servers.start(server);
-    }
+    margin::use_up(schedule, true, |it| await_files(it, &writers))?;
     schedule
         .until("the servers run", |it| it.servers.running().len() == it.servers.servers().len())?;
     await_recovery(schedule)?;
@@ -105,9 +103,7 @@ pub(super) fn run(schedule: &mut Schedule) -> Result<(), Error> {
         schedule.run_for(Duration::from_secs(1))?;
         check_verdict(schedule, name, &culprits)?;
     }
-    for server in margin::use_up(schedule, false, |it| await_files(it, &writers))? {
-        schedule.servers.start(server);
-    }
+    margin::use_up(schedule, false, |it| await_files(it, &writers))?;
 
     schedule.servers.net.heal();
     schedule.servers.hang_disk(pair[0], false);

@@ -2,13 +2,23 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use blockstore::{
+    map::{MapView, ServerInfo},
+    protocol::identity::MapStatus,
+};
 use bytes::Bytes;
 use fs::{Caller, Fs, InodeNo, Lookup};
+use monitor::{Machine, Role};
+use replica::NodeReport;
+use server::internal::margin_of_map;
 
 use super::{RECOVERY_TIMEOUT, Schedule};
 use crate::{
     Error,
-    targets::{blocks::net::NodeAddr, cluster::events},
+    targets::{
+        blocks::net::{COORDINATORS, NodeAddr},
+        cluster::events,
+    },
 };
 
 const MARGIN: &str = "H3: a machine may fail if the margin says so";
@@ -16,21 +26,28 @@ const OBSERVER_ADDR: NodeAddr = 853;
 const NAME: &[u8] = b"last sync";
 
 /// Cuts the power of random machines, each together with a client that has just synced a file. After
-/// each, `check_writers` must pass, and that file must be whole. Returns the servers that are off.
+/// each, `check_writers` must pass, and that file must be whole. Then starts the machines again.
 pub(super) fn use_up(
     schedule: &mut Schedule,
     is_healthy: bool,
     check_writers: impl Fn(&mut Schedule) -> Result<(), Error>,
-) -> Result<Vec<NodeAddr>, Error> {
-    let mut off = Vec::new();
+) -> Result<(), Error> {
+    let (mut running, mut off) = (machines(schedule)?, Vec::<Machine>::new());
     loop {
-        let (spare, machines) = read(schedule)?;
+        let spare = margin(schedule, [&running[..], &off].concat())?;
         let is_too_low = spare == 0 && is_healthy && off.is_empty();
         schedule.judge(MARGIN, is_too_low.then(|| "a healthy cluster has no margin".to_owned()))?;
         if spare == 0 {
-            return Ok(off);
+            for (role, node) in off.into_iter().flat_map(|it| it.servers) {
+                match role {
+                    Role::Block => schedule.servers.start(node),
+                    _ => schedule.coordinators.switch_on(node as usize - 1),
+                }
+            }
+            return Ok(());
         }
-        let victims = &machines[schedule.rng.pick(machines.len())];
+        let machine = running.swap_remove(schedule.rng.pick(running.len()));
+        let victims = &machine.servers;
         let content = Bytes::from(format!("before {victims:?} fail"));
         let written = content.clone();
         let dying = on_new_client(schedule, async move |fs| {
@@ -40,9 +57,14 @@ pub(super) fn use_up(
             fs.fsync(ino).await.map(|()| Bytes::new())
         })?;
         schedule.log(|| format!("the margin is {spare}, and {victims:?} fail"));
-        victims.iter().for_each(|server| schedule.servers.kill(*server, Some(0)));
+        for &(role, node) in victims {
+            match role {
+                Role::Block => schedule.servers.kill(node, Some(0)),
+                _ => schedule.coordinators.switch_off(node as usize - 1),
+            }
+        }
         schedule.crash_client(dying.0);
-        off.extend(victims);
+        off.push(machine);
         check_writers(schedule)?;
         let (_, found) = on_new_client(schedule, async |fs| {
             let Lookup::Found(entry) = fs.lookup(InodeNo::ROOT, NAME).await? else {
@@ -62,22 +84,49 @@ pub(super) fn use_up(
     }
 }
 
-/// The machines that may fail, and the running servers of each machine.
-fn read(schedule: &mut Schedule) -> Result<(u32, Vec<Vec<NodeAddr>>), Error> {
+/// Each failure domain is a machine. A coordinator runs on one of them, or on one of its own.
+fn machines(schedule: &mut Schedule) -> Result<Vec<Machine>, Error> {
+    let mut domains = BTreeMap::<_, Vec<(Role, u64)>>::new();
+    for info in ask_map(schedule)?.2.iter().filter(|it| schedule.servers.is_running(it.server.0)) {
+        let domain = (info.domain.clone(), info.domain.is_empty().then_some(info.server));
+        domains.entry(domain).or_default().push((Role::Block, info.server.0));
+    }
+    let mut machines = Vec::from_iter(domains.into_values());
+    let shared = if schedule.rng.chance(50) { machines.len() } else { 0 };
+    for index in 0..COORDINATORS.len() {
+        let coordinator = (Role::Coordinator, index as u64 + 1);
+        match machines[..shared].get_mut(index) {
+            Some(machine) => machine.push(coordinator),
+            None => machines.push(vec![coordinator]),
+        }
+    }
+    let machine = |(node, servers)| Machine::new(node, format!("host{node}"), servers);
+    Ok((1..).zip(machines).map(machine).collect())
+}
+
+/// How many machines may fail. Like `health`, it waits for a leader.
+fn margin(schedule: &mut Schedule, machines: Vec<Machine>) -> Result<u32, Error> {
+    let (view, status, servers) = ask_map(schedule)?;
+    let reports = |schedule: &Schedule| -> Vec<NodeReport> {
+        (0..COORDINATORS.len()).filter_map(|it| schedule.coordinators.report(it)).collect()
+    };
+    schedule.until("the coordinators have a leader", |it| {
+        reports(it).iter().flat_map(|it| &it.groups).any(|it| it.status.role.is_ready_leader())
+    })?;
+    let margin = |view| margin_of_map((&view, &status), servers, &reports(schedule), machines);
+    Ok(view.map(margin).map_or(0, |it| it.tolerated_failures))
+}
+
+fn ask_map(
+    schedule: &mut Schedule,
+) -> Result<(Option<MapView>, MapStatus, Vec<ServerInfo>), Error> {
     let world = schedule.servers.helper_machine();
     let map = schedule.servers.map_client(OBSERVER_ADDR, &world);
     let deadline = world.clock.now() + RECOVERY_TIMEOUT;
     let answers = schedule.complete("the map answers", &world, async move {
         tokio::try_join!(map.view(0, deadline), map.status(deadline), map.servers(deadline))
     })?;
-    let (view, status, servers) = answers.map_err(|error| schedule.stuck(error.to_string()))?;
-    let mut machines = BTreeMap::<_, Vec<NodeAddr>>::new();
-    for info in servers.iter().filter(|it| schedule.servers.is_running(it.server.0)) {
-        let domain = (info.domain.clone(), info.domain.is_empty().then_some(info.server));
-        machines.entry(domain).or_default().push(info.server.0);
-    }
-    let margin = view.map(|view| server::internal::margin_of_map(&view, &status, servers));
-    Ok((margin.map_or(0, |it| it.tolerated_failures), machines.into_values().collect()))
+    answers.map_err(|error| schedule.stuck(error.to_string()))
 }
 
 /// Runs `work` on a new client, and returns the number of that and the result.
