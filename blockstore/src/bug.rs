@@ -248,10 +248,15 @@ world::seeded_bugs! {
             "a server lists the changes of a snapshot whose blocks are being deleted",
             Test("snapshot_that_is_deleted_during_a_listing_is_refused")
         ),
-        StoreSummary(
-            "store-summary",
-            "a head stores its summary of garbage as a block",
-            Test("summary_of_garbage_is_not_stored")
+        ChunksOmitMemory(
+            "chunks-omit-memory",
+            "the record of chunks lacks the changes that await a checkpoint",
+            Test("chunk_rows_agree_with_the_blocks_after_every_step")
+        ),
+        ForgetEndedViews(
+            "forget-ended-views",
+            "garbage collection does not look where a deleted view differed from the others",
+            Test("new_garbage_is_in_a_suspect_epoch")
         ),
         RecordSyncs(
             "record-syncs",

@@ -2,7 +2,7 @@
 //!
 //! - Extent files store blocks in 64 KiB *slots*.
 //! - The index (RocksDB) has one row per block, with its slot and sixteen page checksums, a tree of
-//!   digests, and the allocation bitmaps.
+//!   digests, rows for each chunk and epoch, and the allocation bitmaps.
 //! - The journal holds small changes until a *checkpoint* writes them to their slots.
 //!
 //! Changes stay in memory until a commit. A *light* commit appends to the journal; a *heavy* commit
@@ -29,12 +29,14 @@ use crate::{
     store::{
         CommitFuture, DigestLevel, HashRange, PendingRead, ReadResult, Store, StoreError, Usage,
         Verify,
+        chunks::ChunkIndex,
         overlay::{Key, Layer},
     },
 };
 
 pub(crate) mod ballast;
 mod checkpoint;
+pub(crate) mod chunk_rows;
 mod commit;
 mod config;
 mod digests;
@@ -166,6 +168,7 @@ struct EngineCore {
     world: World,
     config: EngineConfig,
     index: Arc<dyn Index>,
+    chunk_rows: chunk_rows::ChunkRows,
     files: Files,
     marks: Marks,
     ballast: Ballast,
@@ -259,6 +262,7 @@ impl Engine {
             world: world.clone(),
             sharers: space::join_sharers(world, &config),
             ballast: Ballast::new(&config.dir),
+            chunk_rows: chunk_rows::ChunkRows::load(&*index)?,
             config,
             dir,
             index,
@@ -483,6 +487,10 @@ impl Store for Engine {
 
     fn digests(&self, range: HashRange, level: DigestLevel) -> Result<Vec<(u64, u64)>, StoreError> {
         self.core.digests(range, level)
+    }
+
+    fn chunk_index(&self) -> Option<&dyn ChunkIndex> {
+        Some(&*self.core)
     }
 
     fn note_journal_sync(&self) {

@@ -17,6 +17,7 @@ use self::extended::{
 use crate::{
     disk::{Fence, Space, SpaceRequest},
     engine::{
+        chunk_rows,
         journal::header::{Header, RecordId},
         rows::Entry,
     },
@@ -70,6 +71,15 @@ pub const DECODERS: &[Decoder] = &[
     },
     Decoder { name: "journal header", decode: journal_header, samples: journal_headers },
     Decoder { name: "index row", decode: |input| Entry::decode(input).map(drop), samples: rows },
+    Decoder {
+        name: "chunk row",
+        decode: |input| {
+            chunk_rows::RowKey::decode(input)
+                .map(drop)
+                .or(chunk_rows::decode_value(input).map(drop))
+        },
+        samples: || vec![[&b"c"[..], &[0; 28]].concat(), vec![1; 128], vec![1; 256]],
+    },
     Decoder {
         name: "chain record",
         decode: |input| ChainRecord::decode(str::from_utf8(input).ok()?).map(drop),

@@ -16,12 +16,20 @@ use crate::{
     protocol::identity::MapStatus,
     server::Server,
     snapshot::{Catalog, Snapshot},
+    store::{HashRange, Store, chunks},
 };
 
 /// For how long `server` has been waiting for a small sync of its disk.
 #[must_use]
 pub fn disk_stall(server: &Server) -> Duration {
     server.disk_stall()
+}
+
+/// Describes a difference between the rows of the chunks of `store` and a listing of its blocks. Nothing
+/// may change the store meanwhile.
+#[must_use]
+pub fn wrong_chunk_rows(store: &dyn Store, hashes: HashRange) -> Option<String> {
+    chunks::compare_with_listing(store, hashes).ok().flatten()
 }
 
 /// Frees the space that the stopped server in `dir` holds back, if its disk is too full for a start.

@@ -9,8 +9,8 @@
 //! |---|---|
 //! | assembly, dispatch, life cycle | `core`, `handover`, `disk_check` |
 //! | following the map | `heartbeat`, `updates`, `usage_reports` |
-//! | background work | `resync`, `backfill`, `collect`, `verify`, `confirm`, `slow_peers`, `ended_sessions` |
-//! | client requests | `replication`, `reads`, `journals`, `changes`, `snapshot_usage` |
+//! | background work | `resync`, `backfill`, `collect`, `verify`, `chunk_index`, `confirm`, `slow_peers`, `ended_sessions` |
+//! | client requests | `replication`, `reads`, `journals`, `changes`, `usage` |
 //! | calls | `members`, `local_member`, `peers`, `map_session` |
 //! | state | `context`, `lease`, `replicas`, `fences`, `stamps`, `space`, `reports`, `sync_latency` |
 
@@ -31,12 +31,12 @@ use crate::{
         message::{Dial, Refusal, Reply, Request, ServerStatus, Service, Unanswered},
     },
     snapshot::readers::BytesByVolume,
-    store::{HashRange, ReadResult, Store, StoreError, Verify},
+    store::{HashRange, ReadResult, Store, StoreError, Verify, space::Exclusive},
 };
 
 use self::{
     core::{ServerCore, restart_state},
-    snapshot_usage::{Exclusive, HeadedGroup},
+    usage::HeadedGroup,
     verify::GroupVerifier,
 };
 pub use config::ServerConfig;
@@ -46,6 +46,7 @@ pub(crate) use verify::{Batch, Defect};
 
 mod backfill;
 mod changes;
+mod chunk_index;
 mod collect;
 mod config;
 mod confirm;
@@ -54,7 +55,6 @@ mod core;
 mod disk_check;
 mod ended_sessions;
 mod fences;
-mod garbage;
 mod handover;
 mod heartbeat;
 pub(crate) mod journals;
@@ -72,16 +72,15 @@ mod replication;
 mod reports;
 mod resync;
 mod slow_peers;
-mod snapshot_usage;
 mod space;
 mod stamps;
 mod sync_latency;
 #[cfg(test)]
 mod tests;
 mod updates;
+mod usage;
 mod usage_reports;
 mod verify;
-mod volume_usage;
 
 /// A block server. Attach it to a [`crate::protocol::bulk::BulkService`] or a [`Dial`] to make it
 /// reachable.
@@ -208,24 +207,24 @@ impl Server {
         self.core.reads.read_stored(volume, offset, length)
     }
 
-    /// See [`snapshot_usage::measure_snapshots`].
+    /// See [`usage::measure_snapshots`].
     pub(crate) async fn measure_snapshots(
         &self,
         volume: Volume,
         revision: u32,
         deadline: Time,
     ) -> Option<(u32, Exclusive)> {
-        snapshot_usage::measure_snapshots(&self.core.context, volume, revision, deadline).await
+        usage::measure_snapshots(&self.core.context, volume, revision, deadline).await
     }
 
     /// The groups that this server heads, with their catalogs; `None` without a lease.
     pub(crate) fn headed_groups(&self) -> Option<Vec<HeadedGroup>> {
-        snapshot_usage::headed_groups(&self.core.context)
+        usage::headed_groups(&self.core.context)
     }
 
-    /// See [`volume_usage::measure`].
+    /// See [`usage::measure_volumes`].
     pub(crate) async fn measure_volumes(&self, groups: Vec<HeadedGroup>) -> Option<BytesByVolume> {
-        volume_usage::measure(&self.core.context, groups).await
+        usage::measure_volumes(&self.core.context, groups).await
     }
 
     /// How often a read has found damage that the other replicas could not repair.

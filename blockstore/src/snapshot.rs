@@ -10,6 +10,7 @@
 
 mod codec;
 mod commands;
+mod differences;
 mod family;
 mod limits;
 mod lineage;
@@ -26,6 +27,7 @@ mod volumes;
 use std::{collections::BTreeMap, ops::Range};
 
 pub use commands::{Command, MAX_SNAPSHOTS, check_name};
+pub(crate) use differences::EpochSet;
 pub(crate) use family::{Family, SPARE_EPOCHS_VERSION};
 pub(crate) use lineage::Lineage;
 pub use published::published_name;
@@ -46,7 +48,8 @@ pub struct Catalog {
     revision: u32,
     /// The version of the map that made the last change.
     pub(crate) changed: u64,
-    /// Incremented whenever the end of a view may leave unread blocks anywhere in the volume.
+    /// Incremented whenever the end of a view may leave unread blocks anywhere in the volume. Only
+    /// block servers before version 9 use it.
     removals: u64,
     /// Each base that has had a snapshot or a branch, and each branch.
     volumes: BTreeMap<Volume, History>,
@@ -178,10 +181,6 @@ impl Catalog {
     /// Whether any volume has ever had a snapshot or a branch.
     pub(crate) fn is_in_use(&self) -> bool {
         !self.reserved_epochs.is_empty()
-    }
-
-    pub(crate) const fn removals(&self) -> u64 {
-        self.removals
     }
 
     /// The number under which a client's mutation of `volume` is ordered now.

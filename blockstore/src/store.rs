@@ -13,12 +13,15 @@ use crate::{
 };
 
 pub(crate) mod changes;
+pub(crate) mod chunks;
 pub(crate) mod copy_on_write;
 pub(crate) mod digest;
 pub(crate) mod epochs;
+pub(crate) mod garbage;
 pub(crate) mod gather;
 pub(crate) mod overlay;
 mod pages;
+pub(crate) mod space;
 
 pub use crate::ids::hashes::{DigestLevel, HashRange};
 
@@ -216,6 +219,12 @@ pub trait Store: Send + Sync {
     fn digests(&self, range: HashRange, level: DigestLevel) -> Result<Vec<(u64, u64)>, StoreError> {
         let digests = digest::by_listing(level, |after, limit| self.list(range, after, limit))?;
         Ok(digests.into_iter().collect())
+    }
+
+    /// The store's record of its chunks, if it keeps one. No part of the API.
+    #[doc(hidden)]
+    fn chunk_index(&self) -> Option<&dyn chunks::ChunkIndex> {
+        None
     }
 
     /// Notes that a program waits for a sync of a journal replica on this disk. No part of the API.

@@ -1,5 +1,5 @@
 //! Asks the block servers how much space each snapshot holds, over their bulk connections. Each
-//! server scans its index for the groups that it heads.
+//! server answers for the groups that it heads.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

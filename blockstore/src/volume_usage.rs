@@ -1,6 +1,6 @@
 //! Asks the block servers how much space each volume takes, over their bulk connections.
 //!
-//! Each server scans its index for the groups that it heads. A scan outlasts the request that began
+//! Each server scans the chunks of the groups that it heads. A scan outlasts the request that began
 //! it, and the result of a long one is reused, so that frequent requests cause little load.
 
 use std::{sync::Arc, time::Duration};

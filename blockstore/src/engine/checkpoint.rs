@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::{
     EngineCore, State,
+    chunk_rows::ChunkChanges,
     digests::DigestChanges,
     discards::stored_chunks,
     disk_error,
@@ -24,6 +25,7 @@ use crate::{
     protocol::message::checksum,
     store::{
         HashRange, StoreError,
+        chunks::Presence,
         overlay::{DirtyBlock, Key, Layer, PAGE_BYTES, PAGES, Page, Pages, RangeDiscard},
     },
 };
@@ -47,6 +49,7 @@ struct CheckpointWrites<'a> {
     core: &'a EngineCore,
     batch: Batch,
     digests: DigestChanges,
+    chunks: ChunkChanges,
     writer: Writer<'a>,
     /// Slots filled by a resync or backfill. They are evicted from the page cache, so that they do
     /// not displace client data.
@@ -161,6 +164,12 @@ impl Checkpointer {
             old.as_ref().map(|old| old.version),
             has_row.then_some(version),
         );
+        let presence = match kept | changed {
+            0 if dirty.whiteout => Presence::Whiteout,
+            0 => Presence::Absent,
+            _ => Presence::Pages,
+        };
+        writes.chunks.replace(key, Presence::of_row(old.as_ref()), presence);
         let old = old.filter(|old| old.slot != Slot::NONE);
         if kept | changed == 0 {
             if dirty.whiteout {
@@ -240,7 +249,10 @@ impl Checkpointer {
         for (unit, bits) in self.core.slots.lock().rows() {
             writes.batch.put(&rows::unit_key(unit), rows::unit_value(&bits).to_vec());
         }
-        self.core.index.write(writes.batch)?;
+        let index = &*self.core.index;
+        let writer = self.core.chunk_rows.add(index, &writes.chunks, &mut writes.batch)?;
+        index.write(writes.batch)?;
+        drop(writer);
         let mut slots = self.core.slots.lock();
         self.core.with_slots_locked(|state| {
             slots.release();
@@ -333,6 +345,7 @@ impl<'a> CheckpointWrites<'a> {
             core,
             batch,
             digests,
+            chunks: ChunkChanges::default(),
             writer,
             installed: Vec::new(),
             buffer: Vec::new(),

@@ -15,6 +15,7 @@ use crate::{
 };
 
 mod bulk;
+mod chunks;
 mod concurrent;
 mod digest_tree;
 mod half_failures;

@@ -44,8 +44,6 @@ const CHUNK_BLOCKS: u64 = CHUNK / BLOCK;
 /// A summary consists of 64-bit words: this tag, the catalog's removals, the number of chunks, and
 /// their hashes. Zeros fill the last sector.
 const SUMMARY_TAG: u64 = 1;
-/// Limit on the chunks of a summary, which must fit in a block.
-pub(crate) const MAX_SUMMARY_CHUNKS: usize = BLOCK as usize / 8 - 3;
 
 /// Makes a store discard all volumes in a group.
 pub(crate) const DISCARD_ALL_VOLUMES: Discard =

@@ -41,7 +41,7 @@ pub(crate) struct Purge {
     pub(crate) durable: bool,
 }
 
-/// The head's record of where its group may have garbage. Leaves the store as it is.
+/// Where a group may have garbage. Only heads before version 9 send it, and members now ignore it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct GarbageSummary {
     /// The catalog's removals as of the last pass over the whole group.

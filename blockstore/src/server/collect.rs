@@ -7,9 +7,12 @@
 //!    refuse to read the snapshots that were deleted.
 //! 2. A purge of the unreferenced versions.
 //! 3. A purge of the whiteouts that have nothing left to hide.
+//!
+//! A new head examines the record of all chunks. After that it examines only those that mutations have
+//! changed, and those with versions from the epochs that a change of the catalog concerns.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, Ordering::SeqCst},
@@ -21,15 +24,16 @@ use super::{context::Context, replica::ChainReplica, replication::Replication};
 use crate::{
     bug::{self, Bug},
     chain::Phase,
-    ids::ChainVersion,
+    ids::{ChainVersion, Volume},
     protocol::{
         message::Refusal,
         mutation::{Barrier, Mutation, Purge},
     },
-    snapshot::{Catalog, Family},
+    snapshot::{Catalog, EpochSet},
     store::{
-        HashRange, Store, StoreError,
-        epochs::{self, Blocks},
+        HashRange, Store, StoreError, chunks,
+        epochs::Blocks,
+        garbage::{Garbage, Purges, suspect_chunks},
     },
 };
 
@@ -40,8 +44,8 @@ const CHUNK_PAUSE: Duration = Duration::from_millis(20);
 /// Timeout of one step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The blocks of one chunk to delete, by epoch.
-type Purges = BTreeMap<u32, Vec<u64>>;
+/// The suspect epochs between two revisions of the catalog. Most groups of a round need the same.
+type Suspects = BTreeMap<(u32, u32), Arc<[(Volume, EpochSet)]>>;
 
 /// Collects the garbage of the chains that this server heads, one round at a time.
 pub(super) struct Collector {
@@ -70,9 +74,9 @@ impl Collector {
         self.context.world.spawn("block-collect", async move {
             delay.await;
             let Some(collector) = Weak::upgrade(&collector) else { return };
-            let replicas = collector.context.replicas.all();
-            for replica in replicas {
-                if let Err(refusal) = collector.collect_group(&replica).await {
+            let mut suspects = Suspects::new();
+            for replica in collector.context.replicas.all() {
+                if let Err(refusal) = collector.collect_group(&replica, &mut suspects).await {
                     let group = replica.group.0;
                     tracing::debug!(group, %refusal, "garbage collection failed; retrying");
                 }
@@ -81,7 +85,11 @@ impl Collector {
         });
     }
 
-    async fn collect_group(&self, replica: &Arc<ChainReplica>) -> Result<(), Refusal> {
+    async fn collect_group(
+        &self,
+        replica: &Arc<ChainReplica>,
+        suspects: &mut Suspects,
+    ) -> Result<(), Refusal> {
         let (chain, catalog) = {
             let machine = replica.machine.lock();
             if machine.phase() != Phase::Serving || !machine.is_head() {
@@ -89,12 +97,31 @@ impl Collector {
             }
             (machine.version(), machine.catalog())
         };
-        let ranges = replica.garbage.lock().take(replica.hashes, &catalog);
-        for (index, range) in ranges.iter().enumerate() {
-            let collected = self.collect_range(replica, chain, &catalog, *range).await;
-            collected.inspect_err(|_| replica.garbage.lock().put_back(&ranges[index..]))?;
+        let last = replica.collected.lock().clone().filter(|(version, _)| *version == chain);
+        match last {
+            None if !catalog.is_in_use() => {}
+            None => self.collect_range(replica, chain, &catalog, replica.hashes).await?,
+            Some((_, before)) if before.revision() == catalog.revision() => {}
+            Some((_, before)) => {
+                let known = suspects.entry((before.revision(), catalog.revision()));
+                let epochs =
+                    known.or_insert_with(|| catalog.suspect_epochs(&before).into()).clone();
+                let (store, group) = (Arc::clone(&self.context.store), replica.hashes);
+                let find = move || suspect_chunks(&*store, group, &epochs);
+                let found = self.context.world.blocking(find).await;
+                let found = found.map_err(|error| self.context.refuse(&error))?;
+                replica.garbage.lock().extend(found);
+            }
         }
-        self.send_summary(replica, chain).await
+        *replica.collected.lock() = Some((chain, Arc::clone(&catalog)));
+        let mut rest = std::mem::take(&mut *replica.garbage.lock());
+        while let Some(&hash) = rest.first() {
+            let chunk = HashRange { first: hash, last: hash };
+            let collected = self.collect_range(replica, chain, &catalog, chunk).await;
+            collected.inspect_err(|_| replica.garbage.lock().append(&mut rest))?;
+            rest.remove(&hash);
+        }
+        Ok(())
     }
 
     async fn collect_range(
@@ -113,32 +140,12 @@ impl Collector {
                 self.context.world.blocking(move || next_garbage(&*store, &known, rest)).await;
             let examined;
             (examined, rest) = found.map_err(|error| self.context.refuse(&error))?;
-            let Some((chunk, found)) = examined else { continue };
-            for epoch in found.deferred {
-                replica.garbage.lock().defer(chunk.volume.in_epoch(epoch), [chunk.hash()]);
-            }
-            if !found.unreferenced.is_empty() || !found.whiteouts.is_empty() {
-                self.collect_chunk(replica, chain, catalog, chunk, found.unreferenced).await?;
+            for (chunk, garbage) in examined {
+                self.collect_chunk(replica, chain, catalog, chunk, garbage.unreferenced).await?;
                 self.context.world.clock.sleep(CHUNK_PAUSE).await;
             }
         }
         Ok(())
-    }
-
-    /// Tells the other members where garbage may remain. Does not wait for them: a summary is lost
-    /// only with a change of the chain, which causes another one.
-    async fn send_summary(
-        &self,
-        replica: &Arc<ChainReplica>,
-        chain: ChainVersion,
-    ) -> Result<(), Refusal> {
-        let now = self.context.world.clock.now();
-        if !replica.garbage.lock().is_summary_due(chain, now) {
-            return Ok(());
-        }
-        let _turn = replica.ordering.lock().await;
-        let Some(summary) = replica.garbage.lock().summarize(chain, now) else { return Ok(()) };
-        self.replication.submit_summary(replica, chain, summary).map(drop)
     }
 
     async fn collect_chunk(
@@ -159,9 +166,10 @@ impl Collector {
         self.run_step(replica, chain, async || Ok(as_mutations(chunk, unreferenced))).await?;
         let store = Arc::clone(&self.context.store);
         let catalog = Arc::clone(catalog);
-        let find = move || match catalog.family(chunk.volume) {
-            Some(family) => find_garbage(&*store, family, chunk).map(|found| found.whiteouts),
-            None => Ok(Purges::new()),
+        let find = move || {
+            let stored = chunks::chunk_at(&*store, chunk.volume, chunk.hash())?;
+            let garbage = stored.zip(catalog.family(chunk.volume));
+            Ok(garbage.map(|(it, family)| Garbage::of(&it, family).whiteouts).unwrap_or_default())
         };
         // A client may write to a whiteout, so they are listed while no mutation is ordered.
         let whiteouts = async || {
@@ -203,53 +211,18 @@ impl Collector {
     }
 }
 
-/// The garbage of one chunk.
-struct Found {
-    /// The versions that no view reads.
-    unreferenced: Purges,
-    /// The whiteouts that hide nothing.
-    whiteouts: Purges,
-    /// The last epochs of the published snapshots that may still read replaced versions.
-    deferred: BTreeSet<u32>,
-}
-
-type Examined = (Blocks, Found);
-
-/// Examines the next chunk in `hashes`. Also returns the remaining hashes. Blocks.
+/// Examines the next chunks in `hashes`, and returns those with garbage. Blocks.
 fn next_garbage(
     store: &dyn Store,
     catalog: &Catalog,
     mut hashes: Option<HashRange>,
-) -> Result<(Option<Examined>, Option<HashRange>), StoreError> {
-    let chunk = epochs::next_chunk(store, &mut hashes)?;
-    let Some((chunk, family)) = chunk.and_then(|it| Some((it, catalog.family(it.volume)?))) else {
-        return Ok((None, hashes));
+) -> Result<chunks::Step<Vec<(Blocks, Garbage)>>, StoreError> {
+    let examine = |stored: chunks::StoredChunk| {
+        let garbage = Garbage::of(&stored, catalog.family(stored.chunk.volume)?);
+        (!garbage.is_empty()).then_some((stored.chunk, garbage))
     };
-    Ok((Some((chunk, find_garbage(store, family, chunk)?)), hashes))
-}
-
-/// Examines one chunk. Blocks.
-fn find_garbage(store: &dyn Store, family: Family<'_>, chunk: Blocks) -> Result<Found, StoreError> {
-    let mut unreferenced = Purges::new();
-    let mut whiteouts = Purges::new();
-    // Most blocks of a chunk were written in the same epochs.
-    let mut verdicts = BTreeMap::new();
-    for (block, epochs) in chunk.versions(store)? {
-        let (unread, oldest) = verdicts
-            .entry(epochs)
-            .or_insert_with_key(|it| (family.unreferenced(it), family.oldest_versions(it)));
-        for epoch in unread {
-            unreferenced.entry(*epoch).or_default().push(block);
-        }
-        for epoch in oldest.iter().filter(|epoch| **epoch > 0) {
-            if !store.has_pages(chunk.version(block, *epoch))? {
-                whiteouts.entry(*epoch).or_default().push(block);
-            }
-        }
-    }
-    let replacing = verdicts.keys().flat_map(|epochs| epochs.iter().skip(1).copied());
-    let deferred = replacing.filter_map(|epoch| family.last_published_before(epoch)).collect();
-    Ok(Found { unreferenced, whiteouts, deferred })
+    let found = chunks::next_chunks(store, &mut hashes)?.into_iter().filter_map(examine).collect();
+    Ok((found, hashes))
 }
 
 /// The mutations that delete `purges` from `chunk`. The last one makes all of them durable.

@@ -54,7 +54,7 @@ pub(super) struct ServerCore {
     pub(super) journals: Arc<Journals>,
     pub(super) ended: Arc<EndedSessions>,
     pub(super) updates: Arc<MapUpdates>,
-    replication: Arc<Replication>,
+    pub(super) replication: Arc<Replication>,
     backfills: Arc<Backfills>,
     map: Arc<MapSession>,
     prober: Arc<PeerProber>,
@@ -185,6 +185,7 @@ impl ServerCore {
             background::spawn(world, "peer probes", Arc::clone(&self.prober).run()),
             background::spawn(world, "disk probes", disk_probes),
             background::spawn(world, "usage reports", usage_reports),
+            world.spawn("index upgrade", super::chunk_index::build(Arc::clone(&self.context))),
         ])
     }
 

@@ -145,9 +145,6 @@ impl LocalMember {
                 Phase::Serving => return Ok(ServerReply::Done { chain }),
                 Phase::Out | Phase::Leaving => return Err(Refusal::Misplaced),
             }
-            if machine.catalog().is_in_use() {
-                replica.garbage.lock().add_chunks([block.hash()]);
-            }
             let now = machine.stage(block, content);
             (
                 now.map_or(Ok(()), |content| self.context.store.install(block, &content)),

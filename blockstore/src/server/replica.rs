@@ -1,15 +1,18 @@
 //! A block server's state for one group.
 
-use std::{collections::BTreeSet, sync::atomic::AtomicU64};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, atomic::AtomicU64},
+};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::garbage::Garbage;
 use crate::{
     chain::Machine,
     ids::{ChainVersion, Group, GroupBits, Order, ServerId},
     protocol::{link::Member, message::Refusal},
+    snapshot::Catalog,
     store::HashRange,
 };
 
@@ -24,7 +27,10 @@ pub(super) struct ChainReplica {
     pub(super) machine: Mutex<Machine>,
     /// At the head: held from the preparation of a mutation until it is ordered.
     pub(super) ordering: tokio::sync::Mutex<()>,
-    pub(super) garbage: Mutex<Garbage>,
+    /// At the head: the hashes of the chunks in which mutations may have left garbage.
+    pub(super) garbage: Mutex<BTreeSet<u64>>,
+    /// At the head: the catalog under which all other chunks were last known to have none.
+    pub(super) collected: Mutex<Option<(ChainVersion, Arc<Catalog>)>>,
     /// Tasks that wait for a mutation, sharded by its order to avoid spurious wake-ups. Notified
     /// when the machine reaches that mutation or changes its configuration.
     waiters: [Notify; WAIT_QUEUES],
@@ -47,6 +53,7 @@ impl ChainReplica {
             machine: Mutex::new(machine),
             ordering: tokio::sync::Mutex::new(()),
             garbage: Mutex::default(),
+            collected: Mutex::default(),
             waiters: std::array::from_fn(|_| Notify::new()),
             blocked_by: Mutex::new(None),
             full_members: Mutex::default(),

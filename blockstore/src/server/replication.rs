@@ -18,7 +18,7 @@ use tokio::sync::Semaphore;
 use world::{Time, internal::Backoff};
 
 use self::{
-    admit::{Origin, note_forwarded},
+    admit::Origin,
     prepare::{MAX_LARGE_DISCARDS, Prepared},
 };
 use super::{
@@ -26,14 +26,14 @@ use super::{
     space::SpaceAdmission, stamps::Stamps, sync_latency::SyncLatency,
 };
 use crate::{
-    bug::{self, Bug, InternalBug},
+    bug::{self, Bug},
     chain::{Admission, Delivery},
     disk::{CHUNK, Fence},
     ids::{ChainVersion, Group, Order, Sequence, Target, chunk_hash},
     protocol::{
         codec,
         message::{Change, Refusal, Ticket, Writer},
-        mutation::{GarbageSummary, Mutation},
+        mutation::Mutation,
         request::{OrderedMutation, ServerReply, ServerRequest},
     },
     snapshot::Catalog,
@@ -158,29 +158,6 @@ impl Replication {
         mutation: Mutation,
     ) -> Result<Order, Refusal> {
         let prepared = self.prepare(replica, catalog, &mutation).await?;
-        self.order(replica, chain, mutation, prepared)
-    }
-
-    /// As [`Self::submit`], for a summary of the garbage, which leaves the store as it is.
-    pub(super) fn submit_summary(
-        self: &Arc<Self>,
-        replica: &Arc<ChainReplica>,
-        chain: ChainVersion,
-        summary: GarbageSummary,
-    ) -> Result<Order, Refusal> {
-        let is_stored = InternalBug::StoreSummary.is_enabled();
-        let prepared = if is_stored { Prepared::default() } else { Prepared::unchanged() };
-        self.order(replica, chain, Mutation::GarbageSummary(summary), prepared)
-    }
-
-    /// Admits a mutation that has no client, and starts to replicate it.
-    fn order(
-        self: &Arc<Self>,
-        replica: &Arc<ChainReplica>,
-        chain: ChainVersion,
-        mutation: Mutation,
-        prepared: Prepared,
-    ) -> Result<Order, Refusal> {
         if self.draining.load(SeqCst) {
             return Err(Refusal::NotReady);
         }
@@ -386,7 +363,6 @@ impl Replication {
                 );
                 let applied = match (&delivery, &prepared) {
                     (Delivery::Apply, Some(prepared)) => {
-                        note_forwarded(replica, &ordered.mutation, prepared);
                         self.apply(replica, &ordered.mutation, prepared, ordered.version())
                     }
                     _ => Ok(()),

@@ -9,7 +9,7 @@ use std::{
 
 use futures_util::future::try_join_all;
 
-use super::{context::Context, members::Members, replica::ChainReplica};
+use super::{chunk_index, context::Context, members::Members, replica::ChainReplica};
 use crate::{
     chain::{
         Phase,
@@ -63,6 +63,8 @@ pub(crate) struct GroupVerifier {
     merger: ListMerger,
     /// Chunks with a lower hash are already verified.
     from: u64,
+    /// The chunks whose record in the index is yet to be compared with their blocks.
+    unchecked: Option<HashRange>,
     /// The listed blocks, each with whether the members listed different versions.
     queue: VecDeque<(BlockId, bool)>,
 }
@@ -85,6 +87,10 @@ impl GroupVerifier {
                 merger: ListMerger::new(serving.len()),
                 serving,
                 from,
+                unchecked: Some(HashRange {
+                    first: from.max(replica.hashes.first),
+                    ..replica.hashes
+                }),
                 queue: VecDeque::new(),
             })
         })
@@ -101,6 +107,7 @@ impl GroupVerifier {
             let compared =
                 self.members.compare(&self.replica, self.chain, &self.serving, &mut self.merger);
             let Some(inventories) = compared.await.map_err(|(_, refusal)| refusal)? else {
+                chunk_index::check(&self.context, &mut self.unchecked, u64::MAX).await?;
                 return Ok(None);
             };
             self.enqueue(&inventories);
@@ -119,6 +126,7 @@ impl GroupVerifier {
                 batch.defects.extend(self.repair(block).await?.map(|defect| (block, defect)));
             }
         }
+        chunk_index::check(&self.context, &mut self.unchecked, batch.hash).await?;
         Ok(Some(batch))
     }
 

@@ -22,10 +22,10 @@ const NO_EPOCH_LEFT: &str = "the volume and its clones have used up their number
 /// The views of a base volume and of its branches.
 #[derive(Clone, Copy)]
 pub(crate) struct Family<'a> {
-    catalog: &'a Catalog,
+    pub(super) catalog: &'a Catalog,
     base: Volume,
     /// The first epoch that is not reserved.
-    end: u32,
+    pub(super) end: u32,
 }
 
 impl Catalog {
@@ -106,6 +106,13 @@ impl History {
         Ok(first)
     }
 
+    /// The epochs that are reserved for this volume and have not begun, as inclusive ranges.
+    pub(super) fn reserved_ranges(&self) -> impl Iterator<Item = (u32, u32)> {
+        let (last, spare) = (self.live.last(), &self.spare_epochs);
+        let rest = (!self.is_at_end_of_range()).then(|| (last + 1, last | (RANGE_EPOCHS - 1)));
+        rest.into_iter().chain((!spare.is_empty()).then(|| (spare.start, spare.end - 1)))
+    }
+
     pub(super) const fn has_valid_spare_epochs(&self) -> bool {
         (self.spare_epochs.start | self.spare_epochs.end).is_multiple_of(RANGE_EPOCHS)
     }
@@ -128,9 +135,7 @@ impl<'a> Family<'a> {
     /// Whether `epoch` begins only in a later revision of the catalog, if at all.
     pub(crate) fn is_future(self, epoch: u32) -> bool {
         let is_ahead = |history: &History| {
-            let last = history.live.last();
-            (epoch > last && epoch / RANGE_EPOCHS == last / RANGE_EPOCHS)
-                || history.spare_epochs.contains(&epoch)
+            history.reserved_ranges().any(|(first, last)| (first..=last).contains(&epoch))
         };
         epoch >= self.end || self.members().any(|(_, history)| is_ahead(history))
     }

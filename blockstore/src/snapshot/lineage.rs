@@ -21,9 +21,14 @@ impl Lineage {
         (bounds.first() == Some(&0) && bounds.is_sorted()).then_some(Self { ranges })
     }
 
-    /// The first and the last epoch of each range.
+    /// [`Self::each_range`] as one list.
     pub(super) fn bounds(&self) -> Vec<u32> {
-        self.ranges.iter().flat_map(|&(first, last)| [first, last]).collect()
+        self.each_range().flat_map(<[u32; 2]>::from).collect()
+    }
+
+    /// The first and the last epoch of each range.
+    pub(super) fn each_range(&self) -> impl Iterator<Item = (u32, u32)> {
+        self.ranges.iter().copied()
     }
 
     pub(crate) fn contains(&self, epoch: u32) -> bool {

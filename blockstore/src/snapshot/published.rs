@@ -1,6 +1,6 @@
 //! Published snapshots: the hidden ones that read replicas step through. A reserved name marks them.
 
-use super::{Catalog, Family, History, Snapshot};
+use super::{Catalog, History, Snapshot};
 use crate::{disk::Fence, ids::Volume};
 
 /// No user's snapshot starts with a dot.
@@ -53,23 +53,5 @@ impl Catalog {
     /// The volumes that have a published snapshot.
     pub(crate) fn publishing_volumes(&self) -> impl Iterator<Item = Volume> {
         self.volumes.iter().filter(|(_, it)| !it.by_kind().1.is_empty()).map(|(volume, _)| *volume)
-    }
-}
-
-impl Family<'_> {
-    /// The last epoch of the newest published snapshot that may read versions which those of
-    /// `epoch` have replaced. No older one reads a replaced version that this one does not.
-    pub(crate) fn last_published_before(self, epoch: u32) -> Option<u32> {
-        let writers = self.members().filter(|(_, history)| history.live.contains(epoch));
-        let published = writers.flat_map(|(_, history)| history.by_kind().1);
-        published.map(|it| it.lineage.last()).filter(|last| *last < epoch).max()
-    }
-
-    /// Whether a published snapshot ends with `epoch`, or may do so in a later revision.
-    pub(crate) fn may_be_published(self, epoch: u32) -> bool {
-        let mut published = self.members().flat_map(|(_, history)| history.by_kind().1);
-        self.is_future(epoch)
-            || self.writer_of(epoch).is_some()
-            || published.any(|it| it.lineage.last() == epoch)
     }
 }

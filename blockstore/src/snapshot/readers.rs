@@ -21,6 +21,11 @@ impl VolumeBytes {
     /// One block of a volume that has neither snapshots nor clones.
     pub(crate) const ONE_BLOCK: Self = Self { used: BLOCK, in_snapshots: 0, shared: 0 };
 
+    pub(crate) const fn times(self, count: u64) -> Self {
+        let Self { used, in_snapshots, shared } = self;
+        Self { used: used * count, in_snapshots: in_snapshots * count, shared: shared * count }
+    }
+
     pub(crate) const fn add(&mut self, other: Self) {
         self.used = self.used.saturating_add(other.used);
         self.in_snapshots = self.in_snapshots.saturating_add(other.in_snapshots);

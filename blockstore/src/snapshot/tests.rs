@@ -1,5 +1,6 @@
 //! Tests of the catalog's commands, the schedule and the visibility of versions.
 
+mod differences;
 mod limits;
 
 use super::{visibility::visible, *};
@@ -186,10 +187,10 @@ fn clone_keeps_its_blocks_without_the_snapshot() {
     assert!(catalog.shares_blocks(VOLUME) && catalog.shares_blocks(clone));
     assert_eq!(Catalog::from_text(&catalog.to_text()).as_ref(), Some(&catalog));
 
-    let removals = catalog.removals();
+    let removals = catalog.removals;
     assert_eq!(delete(&mut catalog, clone, false), Ok(true));
     assert_eq!(delete(&mut catalog, clone, false), Ok(false));
-    assert!(catalog.removals() > removals && !catalog.shares_blocks(VOLUME));
+    assert!(catalog.removals > removals && !catalog.shares_blocks(VOLUME));
     assert_eq!(catalog.family(VOLUME).unwrap().unreferenced(&[0, 1, own]), [0, own]);
     assert_eq!(catalog.stamp(clone), Err(NoView::Gone));
     assert!(catalog.apply(clone, &begin(1, "late", None, 0)).is_err());

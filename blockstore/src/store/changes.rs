@@ -1,8 +1,10 @@
 //! Finds the blocks and pages that two views of a store read differently.
 
+use std::collections::BTreeMap;
+
 use super::{
     HashRange, Store, StoreError,
-    epochs::{self, Blocks},
+    chunks::{self, StoredChunk},
     overlay::PAGE_BYTES,
 };
 use crate::{
@@ -11,10 +13,10 @@ use crate::{
     disk::{BLOCK, PAGE},
     ids::{BlockId, Volume},
     protocol::message::BlockContent,
-    snapshot::{Lineage, visibility::visible},
+    snapshot::{EpochSet, Lineage, visibility::visible},
 };
 
-/// A listing ends with the chunk in which its work reaches this limit. The unit is one index row.
+/// A listing ends with the chunk in which its work reaches this limit. The unit is one block.
 const MAX_WORK: u64 = 1 << 16;
 /// The work of finding a chunk, and of reading two versions of a block.
 const CHUNK_WORK: u64 = 16;
@@ -36,59 +38,53 @@ impl Views {
         store: &dyn Store,
         hashes: HashRange,
     ) -> Result<ChangePage, StoreError> {
-        let (mut chunks, mut rest, mut work) = (Vec::new(), Some(hashes), 0);
-        while work < MAX_WORK
-            && let Some(chunk) = epochs::next_chunk(store, &mut rest)?
-        {
-            work += CHUNK_WORK;
-            if chunk.volume == self.base {
-                let changed = self.list_chunk(store, chunk, &mut work)?;
-                chunks.extend((!changed.ranges.is_empty()).then_some(changed));
+        let epochs = EpochSet::between(self.from.as_ref(), &self.to);
+        let (mut chunks, mut work) = (Vec::new(), 0);
+        for hash in chunks::chunks_in(store, hashes, self.base, &epochs)? {
+            if work >= MAX_WORK {
+                return Ok(ChangePage { chunks, last_hash: hash - 1 });
             }
+            work += CHUNK_WORK;
+            let Some(stored) = chunks::chunk_at(store, self.base, hash)? else { continue };
+            let changed = self.list_chunk(store, &stored, &mut work)?;
+            chunks.extend((!changed.ranges.is_empty()).then_some(changed));
         }
-        Ok(ChangePage { chunks, last_hash: rest.map_or(hashes.last, |rest| rest.first - 1) })
+        Ok(ChangePage { chunks, last_hash: hashes.last })
     }
 
     fn list_chunk(
         &self,
         store: &dyn Store,
-        chunk: Blocks,
+        stored: &StoredChunk,
         work: &mut u64,
     ) -> Result<ChangedChunk, StoreError> {
-        let mut changed = ChangedChunk::new(chunk.number(), Vec::new());
-        for (block, epochs) in chunk.versions(store)? {
-            *work += epochs.len() as u64;
+        let mut differing = BTreeMap::new();
+        for (epochs, blocks) in stored.by_epochs() {
+            *work += blocks.len() * epochs.len() as u64;
             let before = self.from.as_ref().and_then(|view| visible(view, &epochs));
             let after = visible(&self.to, &epochs);
-            if before == after || (before > after && InternalBug::ListOnlyNewer.is_enabled()) {
-                continue;
+            if before != after && !(before > after && InternalBug::ListOnlyNewer.is_enabled()) {
+                differing.extend(blocks.numbers(stored.chunk).map(|it| (it, [before, after])));
             }
-            let stored = |epoch| with_pages(store, chunk, block, epoch);
-            match (stored(before)?, stored(after)?) {
-                (None, None) => {}
-                (Some(_), None) if InternalBug::ListNoDiscards.is_enabled() => {}
-                (Some(old), Some(new)) if self.granularity == Granularity::Page => {
+        }
+        let mut changed = ChangedChunk::new(stored.chunk.number(), Vec::new());
+        for (block, epochs) in differing {
+            let with_pages = |epoch: Option<u32>| {
+                let epoch = epoch.filter(|it| stored.with_pages(*it).contains(block))?;
+                Some(stored.chunk.version(block, epoch))
+            };
+            match epochs.map(with_pages) {
+                [None, None] => {}
+                [Some(_), None] if InternalBug::ListNoDiscards.is_enabled() => {}
+                [Some(old), Some(new)] if self.granularity == Granularity::Page => {
                     *work += COMPARISON_WORK;
                     compare(store, old, new, &mut changed)?;
                 }
-                (_, new) => changed.push(ChangedRange::new(block * BLOCK, BLOCK, new.is_some())),
+                [_, new] => changed.push(ChangedRange::new(block * BLOCK, BLOCK, new.is_some())),
             }
         }
         Ok(changed)
     }
-}
-
-/// The version of `block` from `epoch`, unless there is none or it is a whiteout.
-fn with_pages(
-    store: &dyn Store,
-    chunk: Blocks,
-    block: u64,
-    epoch: Option<u32>,
-) -> Result<Option<BlockId>, StoreError> {
-    let Some(epoch) = epoch else { return Ok(None) };
-    let version = chunk.version(block, epoch);
-    // The first epoch has no whiteouts.
-    Ok((epoch == 0 || store.has_pages(version)?).then_some(version))
 }
 
 /// Adds the pages that differ between two versions of a block. The bytes decide, because two pages

@@ -22,7 +22,7 @@ const MAX_PAGE_ROWS: usize = 8192;
 pub(crate) type Versions = BTreeMap<u64, Vec<u32>>;
 
 /// Consecutive blocks of one chunk of a volume.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Blocks {
     pub(crate) volume: Volume,
     pub(crate) first: u64,

@@ -38,8 +38,6 @@ struct State {
     stopped: bool,
     map_stamp: Option<Vec<u8>>,
     read_gate: Option<Arc<Barrier>>,
-    #[cfg(test)]
-    listed_chunks: std::collections::BTreeSet<u64>,
 }
 
 /// A [`Store`] in memory. Clones share the data.
@@ -110,12 +108,6 @@ impl MemStore {
             gate.wait();
             gate.wait();
         }
-    }
-
-    /// The hashes of the chunks that were listed on their own since the last call.
-    #[cfg(test)]
-    pub(crate) fn take_listed_chunks(&self) -> Vec<u64> {
-        std::mem::take(&mut self.state.lock().listed_chunks).into_iter().collect()
     }
 
     /// The number of commits so far.
@@ -257,8 +249,6 @@ impl Store for MemStore {
         after: Option<BlockId>,
         limit: usize,
     ) -> Result<(Vec<(BlockId, BlockVersion)>, bool), StoreError> {
-        #[cfg(test)]
-        self.state.lock().listed_chunks.extend((group.first == group.last).then_some(group.first));
         let state = self.state.lock();
         state.check_open()?;
         let after = after.map(Key::of);

@@ -48,7 +48,7 @@ fn garbage_summary_keeps_its_encoding() {
     let summary = |chunks| Mutation::GarbageSummary(GarbageSummary { scanned: 4, chunks });
     let words = [1_u64, 4, 2, 50, 60].map(u64::to_le_bytes).concat();
     assert_encoding(&summary(vec![50, 60]), sector(0xe9c3_0000_0000_0000, 0, &words, false));
-    assert_eq!(body_len(&summary(vec![1; MAX_SUMMARY_CHUNKS])) as u64, BLOCK);
+    assert_eq!(body_len(&summary(vec![1; BLOCK as usize / 8 - 3])) as u64, BLOCK);
 }
 
 #[test]

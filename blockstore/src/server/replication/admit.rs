@@ -163,28 +163,11 @@ fn changed_chunks(change: &Change, prepared: &Prepared) -> Vec<u64> {
     chunks
 }
 
-/// Records the `chunks` of a mutation if it may leave versions that no view reads, now or later.
+/// Records the `chunks` of a mutation if it may leave versions that no view reads.
 fn note_garbage(replica: &ChainReplica, catalog: &Catalog, change: &Change, chunks: Vec<u64>) {
     let volume = change.volume();
-    let Some(family) = catalog.family(volume).filter(|_| !chunks.is_empty()) else { return };
-    let mut garbage = replica.garbage.lock();
-    garbage.outdate_summary();
-    if let Some(published) = family.last_published_before(volume.epoch()) {
-        garbage.defer(volume.in_epoch(published), chunks.iter().copied());
-    }
+    let Some(family) = catalog.family(volume) else { return };
     if matches!(change, Change::Discard(_)) || !family.keeps_overwritten_blocks(volume.epoch()) {
-        garbage.add_chunks(chunks);
-    }
-}
-
-/// Updates a member's record of garbage for a mutation from the head. The member's catalog may differ
-/// from the head's, so every changed chunk is recorded.
-pub(super) fn note_forwarded(replica: &ChainReplica, mutation: &Mutation, prepared: &Prepared) {
-    match mutation {
-        Mutation::Data(change) if change.volume().is_epoch() => {
-            replica.garbage.lock().add_chunks(changed_chunks(change, prepared));
-        }
-        Mutation::GarbageSummary(summary) => replica.garbage.lock().adopt(replica.hashes, summary),
-        Mutation::Data(_) | Mutation::Barrier(_) | Mutation::Purge(_) => {}
+        replica.garbage.lock().extend(chunks);
     }
 }

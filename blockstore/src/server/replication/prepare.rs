@@ -32,11 +32,6 @@ pub(super) struct Prepared {
 }
 
 impl Prepared {
-    /// For a mutation that the store must not see.
-    pub(super) fn unchanged() -> Self {
-        Self { edit: Some(Edit::default()), permit: None }
-    }
-
     /// The disk space that the mutation takes beyond its own data.
     pub(super) fn copied_bytes(&self) -> u64 {
         self.edit.as_ref().map_or(0, Edit::copied_bytes)

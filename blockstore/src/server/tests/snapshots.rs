@@ -12,7 +12,10 @@ use crate::{
     changes::ChangedRange,
     disk::{BLOCK, CHUNK, PAGE},
     ids::{BlockId, BlockVersion, Volume},
-    protocol::message::{Change, Discard, Freshness, Reply, Request},
+    protocol::{
+        message::{Change, Discard, Freshness, Reply, Request},
+        mutation::{GarbageSummary, Mutation},
+    },
     server::replica::ChainReplica,
     snapshot::{Command, Snapshot, published_name},
     store::Store,
@@ -170,7 +173,7 @@ async fn listing_of_the_current_content_is_repeated_after_a_purge() {
 
 #[virtual_time]
 #[test]
-async fn published_snapshot_is_collected_without_a_full_scan() {
+async fn published_snapshot_is_collected() {
     let cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(BLOCK, 1), true).await;
     let session = crate::Fence(5);
@@ -180,7 +183,7 @@ async fn published_snapshot_is_collected_without_a_full_scan() {
     )
     .await;
     let catalog = || replica(&cluster, 0).machine.lock().catalog();
-    let (published, removals) = (catalog().published(VOLUME)[0].clone(), catalog().removals());
+    let published = catalog().published(VOLUME)[0].clone();
     assert_eq!(catalog().snapshots(VOLUME), []);
     // Lets the first round of collection pass, which scans everything.
     sleep(Duration::from_secs(1)).await;
@@ -188,13 +191,12 @@ async fn published_snapshot_is_collected_without_a_full_scan() {
     assert!(read(&cluster, 2, published.handle).await == pattern(BLOCK, 1));
 
     change(&cluster, Command::Delete { id: published.id }).await;
-    assert_eq!(catalog().removals(), removals);
     wait_until(|| (0..3).all(|position| !has_first_version(&cluster, position))).await;
 }
 
 #[virtual_time]
 #[test]
-async fn new_head_examines_only_the_chunks_that_changed() {
+async fn new_head_collects_what_its_predecessor_has_left() {
     let mut cluster = Cluster::start().await;
     let mut offsets = (1..).map(|chunk| chunk * CHUNK).filter(|at| cluster.same_group(0, *at));
     let (unchanged, late) = (offsets.next().unwrap(), offsets.next().unwrap());
@@ -206,14 +208,13 @@ async fn new_head_examines_only_the_chunks_that_changed() {
     let name = published_name(session);
     change(&cluster, Command::Begin { session, name, period: None, created: 0 }).await;
     let id = catalog(&cluster).published(VOLUME)[0].id;
-    // One chunk changes before the head's summary, and one after it.
+    // One chunk changes before the head's first round, and one after it.
     cluster.write(4, 0, &pattern(BLOCK, 2), true).await;
     let head = replica(&cluster, 0);
-    wait_until(|| !head.garbage.lock().is_summary_due(cluster.chain(0), Time::ZERO)).await;
+    wait_until(|| head.collected.lock().is_some()).await;
     cluster.write(5, late, &pattern(BLOCK, 2), true).await;
 
     let (next, successor) = (cluster.member(1, 0), replica(&cluster, 1));
-    cluster.store(next).take_listed_chunks();
     drop(head);
     cluster.crash(cluster.member(0, 0));
     wait_until(|| successor.machine.lock().is_head()).await;
@@ -222,7 +223,6 @@ async fn new_head_examines_only_the_chunks_that_changed() {
     let is_kept = |at| cluster.store(next).version(block(at)).unwrap() != BlockVersion::default();
     wait_until(|| !is_kept(0) && !is_kept(late)).await;
     assert!(is_kept(unchanged));
-    assert!(!cluster.store(next).take_listed_chunks().contains(&block(unchanged).hash()));
 }
 
 #[virtual_time]
@@ -242,7 +242,7 @@ async fn held_published_snapshot_keeps_only_its_own_versions() {
     }
     // Lets the first round of collection pass, which scans everything.
     let head = replica(&cluster, 0);
-    wait_until(|| !head.garbage.lock().is_summary_due(cluster.chain(0), Time::ZERO)).await;
+    wait_until(|| head.collected.lock().is_some()).await;
     let store = cluster.store(cluster.member(0, 0));
     let has_version = |epoch| {
         let block = BlockId::containing(VOLUME.in_epoch(epoch), 0);
@@ -260,13 +260,14 @@ async fn held_published_snapshot_keeps_only_its_own_versions() {
 
 #[virtual_time]
 #[test]
-async fn summary_of_garbage_is_not_stored() {
+async fn summary_of_an_older_head_is_not_stored() {
     let cluster = Cluster::start().await;
-    take(&cluster).await;
-    // The summary is the chain's only mutation.
-    let head = replica(&cluster, 0);
-    wait_until(|| head.machine.lock().applied().0 > 0).await;
-    let store = cluster.store(cluster.member(0, 0));
+    let (head, chain) = (replica(&cluster, 0), cluster.chain(0));
+    let summary = Mutation::GarbageSummary(GarbageSummary { scanned: 0, chunks: vec![1] });
+    let server = cluster.server(cluster.member(0, 0));
+    server.core.replication.submit(&head, chain, &Default::default(), summary).await.unwrap();
+    wait_until(|| replica(&cluster, 2).machine.lock().applied().0 > 0).await;
+    let store = cluster.store(cluster.member(2, 0));
     let (blocks, _) = store.list(crate::store::HashRange::ALL, None, 10).unwrap();
     assert_eq!(blocks, []);
 }

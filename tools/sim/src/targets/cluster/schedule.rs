@@ -1,6 +1,7 @@
 //! One cluster schedule: set up the cluster, run the workload under faults, heal, and check.
 
 mod backups;
+mod chunk_rows;
 mod clients;
 mod drill;
 mod export;
@@ -312,6 +313,7 @@ impl Schedule {
                 let time = clients::start_reload(&self.mounts, &mut self.rng);
                 self.run_for(time)?;
             }
+            self.check_chunk_rows()?;
             self.inject_next_fault();
         }
         if let Some(machine) = backups {

@@ -151,7 +151,8 @@ impl Schedule {
     fn compare_replicas(&mut self) -> Result<(), Error> {
         let pages = self.observers.blocks.lock().pages();
         let violation = replicas::violation(&self.servers, pages, PAGE as u32);
-        self.judge(replicas::NAME, violation)
+        self.judge(replicas::NAME, violation)?;
+        self.check_chunk_rows()
     }
 
     /// Checks F6 for each snapshot that is left.

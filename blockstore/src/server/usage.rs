@@ -1,20 +1,19 @@
-//! Measures the space that only one snapshot uses.
+//! Measures the space of volumes and snapshots in the groups that this server heads.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use world::Time;
 
 use super::{context::Context, replica::ChainReplica};
 use crate::{
     chain::Phase,
-    disk::BLOCK,
     ids::Volume,
-    snapshot::Catalog,
-    store::{HashRange, Store, StoreError, epochs},
+    snapshot::{Catalog, readers::BytesByVolume},
+    store::{
+        HashRange,
+        space::{self, Exclusive},
+    },
 };
-
-/// For each snapshot's id, the bytes that deleting it would free.
-pub(crate) type Exclusive = BTreeMap<u32, u64>;
 
 /// The hashes of a group that this server heads, and the catalog of its chain.
 pub(crate) type HeadedGroup = (HashRange, Arc<Catalog>);
@@ -47,36 +46,22 @@ pub(super) async fn measure_snapshots(
             return None;
         }
         let store = Arc::clone(&context.store);
-        let measure = move || measure(&*store, &catalog, volume, hashes, total);
+        let measure = move || space::measure_snapshots(&*store, &catalog, volume, hashes, total);
         total = context.world.blocking(measure).await.ok()?;
     }
     Some((count, total))
 }
 
-/// Adds the space in one group to `total`. Blocks.
-fn measure(
-    store: &dyn Store,
-    catalog: &Catalog,
-    volume: Volume,
-    group: HashRange,
-    mut total: Exclusive,
-) -> Result<Exclusive, StoreError> {
-    let Some(family) = catalog.family(volume) else { return Ok(total) };
-    let mut hashes = Some(group);
-    let mut verdicts = BTreeMap::new();
-    while let Some(chunk) = epochs::next_chunk(store, &mut hashes)? {
-        if chunk.volume != volume.base() {
-            continue;
-        }
-        verdicts.clear();
-        for (block, epochs) in chunk.versions(store)? {
-            for (epoch, id) in verdicts.entry(epochs).or_insert_with_key(|it| family.exclusive(it))
-            {
-                if store.has_pages(chunk.version(block, *epoch))? {
-                    *total.entry(*id).or_default() += BLOCK;
-                }
-            }
-        }
+/// Measures all volumes in `groups`. Returns `None` if the store has stopped.
+pub(super) async fn measure_volumes(
+    context: &Context,
+    groups: Vec<HeadedGroup>,
+) -> Option<BytesByVolume> {
+    let mut total = BytesByVolume::new();
+    for (hashes, catalog) in groups {
+        let store = Arc::clone(&context.store);
+        let measure = move || space::measure_volumes(&*store, &catalog, hashes, total);
+        total = context.world.blocking(measure).await.ok()?;
     }
-    Ok(total)
+    Some(total)
 }
