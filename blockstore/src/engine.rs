@@ -38,7 +38,7 @@ pub(crate) mod ballast;
 mod checkpoint;
 pub(crate) mod chunk_rows;
 mod commit;
-mod config;
+pub(crate) mod config;
 mod digests;
 mod dir;
 mod discards;
@@ -64,6 +64,7 @@ mod tests;
 use ballast::Ballast;
 use checkpoint::Checkpointer;
 pub use config::EngineConfig;
+use config::EngineOptions;
 pub(crate) use dir::Contents;
 pub use dir::DiskLabel;
 use files::{Files, ReadMode};
@@ -199,9 +200,23 @@ impl Engine {
     /// [`StoreError::Unusable`], with the remedy.
     #[cfg(feature = "engine")]
     pub fn open(world: &World, config: EngineConfig) -> Result<Self, StoreError> {
+        Self::open_with(world, config, &EngineOptions::default())
+    }
+
+    /// As [`Self::open`]. No part of the API.
+    #[doc(hidden)]
+    #[cfg(feature = "engine")]
+    pub fn open_with(
+        world: &World,
+        config: EngineConfig,
+        options: &EngineOptions,
+    ) -> Result<Self, StoreError> {
+        let dir = config.dir.clone();
         let rocks = |path: &Path| {
-            let rocks = rocks::Rocks::open(&world.disk, path)?;
-            Ok(Arc::new(rocks) as Arc<dyn Index>)
+            let disk_bytes = world.disk.space(&dir).map_or(0, |space| space.total);
+            let cache =
+                options.index_cache.unwrap_or_else(|| rocks::default_cache_bytes(disk_bytes));
+            Ok(Arc::new(rocks::Rocks::open(&world.disk, path, cache)?) as Arc<dyn Index>)
         };
         Self::with_index(world, config, rocks, CommitterMode::Thread)
     }

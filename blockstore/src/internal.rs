@@ -3,9 +3,11 @@
 use std::{io, path::Path, time::Duration};
 
 pub use crate::credit::Credit;
+pub use crate::engine::config::EngineOptions;
 pub use crate::flow::{Direction, Flow};
 pub use crate::map::api::{MapReply, MapRequest};
 pub use crate::snapshot::undo::{DEFAULT_UNDO_LIMIT, NoUndo, UNDO_LIFETIME_SECONDS};
+pub use crate::store::lookups::{cache_miss, is_cache_only};
 use crate::{
     changes::{ChangedRange, ListError},
     client::Client,

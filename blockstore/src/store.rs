@@ -19,6 +19,7 @@ pub(crate) mod digest;
 pub(crate) mod epochs;
 pub(crate) mod garbage;
 pub(crate) mod gather;
+pub(crate) mod lookups;
 pub(crate) mod overlay;
 mod pages;
 pub(crate) mod space;

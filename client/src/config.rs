@@ -299,6 +299,10 @@ pub struct Block {
     /// Where to serve `/metrics`, `/livez` and `/readyz`. Default: nowhere.
     #[serde(default, with = "optional_text", skip_serializing_if = "Option::is_none")]
     pub http: Option<Address>,
+    /// The size of the index's cache in MiB. Default: 32 for each TiB of the disk, from 16 to 1024.
+    #[serde(default, deserialize_with = "crate::units::optional_mib")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub index_cache: Option<u64>,
     /// The schedule of scrubs.
     #[serde(default, skip_serializing_if = "Scrub::is_default")]
     pub scrub: Scrub,
@@ -309,7 +313,16 @@ pub struct Block {
 impl Block {
     /// A configuration with the required keys, and defaults for the others.
     pub fn new(node: u64, dir: PathBuf, listen: Address, client: Client) -> Self {
-        Self { node, dir, listen, advertise: None, http: None, scrub: Scrub::default(), client }
+        Self {
+            node,
+            dir,
+            listen,
+            advertise: None,
+            http: None,
+            index_cache: None,
+            scrub: Scrub::default(),
+            client,
+        }
     }
 }
 

@@ -44,6 +44,11 @@ pub(crate) fn mib<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
     from.deserialize_any(Quantity { expected, parse: parse_mib })
 }
 
+/// As [`mib`], for a key that may be absent.
+pub(crate) fn optional_mib<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
+    mib(from).map(Some)
+}
+
 /// Deserializes a rate in bytes per second from a number or from text with a unit.
 pub(crate) fn rate<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
     let expected = "a whole number of bytes per second, or a rate such as \"50MB/s\"";

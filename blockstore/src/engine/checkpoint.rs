@@ -26,6 +26,7 @@ use crate::{
     store::{
         HashRange, StoreError,
         chunks::Presence,
+        lookups,
         overlay::{DirtyBlock, Key, Layer, PAGE_BYTES, PAGES, Page, Pages, RangeDiscard},
     },
 };
@@ -299,8 +300,8 @@ impl EngineCore {
     /// An upper bound on the space that checkpointing `changes` needs beyond their dirty bytes. A
     /// new or relocated block takes a whole slot, and an old slot is freed only afterwards.
     pub(super) fn extra_space(&self, changes: BTreeMap<Key, PendingSpace>) -> u64 {
-        let slots =
-            changes.into_iter().filter(|(key, pending)| pending.relocate || !self.has_slot(*key));
+        let has_slot = |key: &Key| lookups::from_cache(|| self.has_slot(*key)) == Some(true);
+        let slots = changes.into_iter().filter(|(key, pending)| pending.relocate || !has_slot(key));
         slots.map(|(_, pending)| BLOCK.saturating_sub(pending.dirty)).sum()
     }
 }

@@ -46,3 +46,10 @@ impl EngineConfig {
         self.dirty_limit * 3
     }
 }
+
+/// Further settings of an engine. No part of the API.
+#[derive(Clone, Debug, Default)]
+pub struct EngineOptions {
+    /// The size of the index's cache. By default it follows that of the disk.
+    pub index_cache: Option<u64>,
+}

@@ -18,6 +18,7 @@ use crate::{
         HashRange, PendingRead, ReadResult, StoreError, Verify,
         epochs::Piece,
         gather::Gather,
+        lookups,
         overlay::{Key, Layer, PAGES, RangeDiscard},
     },
 };
@@ -39,12 +40,12 @@ impl Read {
         Self { range: Piece { volume, offset, length }, verify, plan: None }
     }
 
-    /// Reads from memory and the page cache. Returns `None` on a miss or any error.
+    /// Reads from memory and the caches. Returns `None` on a miss or any error.
     pub(super) fn attempt(&mut self, core: &EngineCore, mode: ReadMode) -> Option<ReadResult> {
         if self.range.length > MAX_NONBLOCKING_READ {
             return None;
         }
-        self.gather(core, mode).ok().map(Gather::finish)
+        lookups::from_cache(|| self.gather(core, mode))?.ok().map(Gather::finish)
     }
 
     pub(super) fn wait(&mut self, core: &EngineCore) -> Result<ReadResult, StoreError> {

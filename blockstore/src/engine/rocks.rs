@@ -16,19 +16,22 @@ use std::{
 use bytes::Bytes;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, DBRecoveryMode,
-    Direction, ErrorKind, IteratorMode, LogLevel, Options, ReadOptions, Snapshot, WriteBatch,
-    WriteOptions,
+    Direction, ErrorKind, IteratorMode, LogLevel, Options, ReadOptions, ReadTier, Snapshot,
+    WriteBatch, WriteOptions,
 };
 use world::Disk;
 
 use super::index::{Batch, Index, Rows};
-use crate::store::StoreError;
+use crate::store::{StoreError, lookups};
 
 /// The format of RocksDB's table files, which every release has written. With RocksDB's default, an
 /// update of the library could write files that the previous release cannot read.
 const TABLE_FORMAT_VERSION: i32 = 7;
 const MEMTABLE_BYTES: usize = 8 << 20;
-const BLOCK_CACHE_BYTES: usize = 16 << 20;
+/// By default the cache has this fraction of the disk's size, within these limits. That holds the
+/// filters and the indexes of the tables, so that a lookup needs one read.
+const CACHE_DIVISOR: u64 = 32 << 10;
+const CACHE_LIMITS: (u64, u64) = (16 << 20, 1 << 30);
 /// RocksDB WAL files kept for reuse. Syncing a file whose size is unchanged needs no commit of the
 /// local file system's journal, and takes three quarters of the time.
 const RECYCLED_WAL_FILES: usize = 4;
@@ -69,9 +72,26 @@ fn open_error(path: &Path, error: &rocksdb::Error) -> StoreError {
     ))
 }
 
+/// The size of the cache for a disk of `disk_bytes`.
+pub(super) fn default_cache_bytes(disk_bytes: u64) -> u64 {
+    (disk_bytes / CACHE_DIVISOR).clamp(CACHE_LIMITS.0, CACHE_LIMITS.1)
+}
+
+fn read_options() -> ReadOptions {
+    let mut options = ReadOptions::default();
+    if lookups::is_cache_only() {
+        options.set_read_tier(ReadTier::BlockCache);
+    }
+    options
+}
+
 impl Rocks {
     /// Opens or creates the index.
-    pub(super) fn open(disk: &Arc<dyn Disk>, path: &Path) -> Result<Self, StoreError> {
+    pub(super) fn open(
+        disk: &Arc<dyn Disk>,
+        path: &Path,
+        cache_bytes: u64,
+    ) -> Result<Self, StoreError> {
         let damaged = path.with_extension("damaged");
         if disk.exists(&damaged) {
             return Err(unusable(path, "it was found damaged"));
@@ -100,7 +120,7 @@ impl Rocks {
         options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
         let mut table = BlockBasedOptions::default();
         table.set_format_version(TABLE_FORMAT_VERSION);
-        table.set_block_cache(&Cache::new_lru_cache(BLOCK_CACHE_BYTES));
+        table.set_block_cache(&Cache::new_lru_cache(cache_bytes as usize));
         table.set_bloom_filter(10.0, false);
         table.set_cache_index_and_filter_blocks(true);
         // At tens of terabytes the indexes and filters are far larger than the cache. With
@@ -135,6 +155,9 @@ impl Rocks {
     }
 
     fn stop(&self, error: &rocksdb::Error) -> StoreError {
+        if error.kind() == ErrorKind::Incomplete && lookups::is_cache_only() {
+            return lookups::cache_miss();
+        }
         if error.kind() == ErrorKind::Corruption
             && let Err(error) = self.disk.replace(&self.damaged, error.as_ref().as_bytes())
         {
@@ -146,13 +169,21 @@ impl Rocks {
 
 impl Rows for Rocks {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        Ok(self.db.get(key).map_err(|error| self.stop(&error))?.map(Bytes::from))
+        Ok(self
+            .db
+            .get_opt(key, &read_options())
+            .map_err(|error| self.stop(&error))?
+            .map(Bytes::from))
     }
 }
 
 impl Rows for RocksSnapshot<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        Ok(self.1.get(key).map_err(|error| self.0.stop(&error))?.map(Bytes::from))
+        Ok(self
+            .1
+            .get_opt(key, read_options())
+            .map_err(|error| self.0.stop(&error))?
+            .map(Bytes::from))
     }
 }
 
@@ -167,7 +198,7 @@ impl Index for Rocks {
         before: &[u8],
         each: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), StoreError> {
-        let mut range = ReadOptions::default();
+        let mut range = read_options();
         range.set_iterate_upper_bound(before);
         let mode = IteratorMode::From(from, Direction::Forward);
         for row in self.db.iterator_opt(mode, range) {
@@ -206,7 +237,7 @@ mod tests {
     #[tokio::test]
     async fn recycled_log_does_not_stand_in_for_the_current_one() {
         let (dir, disk) = (tempfile::tempdir().unwrap(), world::World::real().disk);
-        let rocks = Rocks::open(&disk, dir.path()).unwrap();
+        let rocks = Rocks::open(&disk, dir.path(), 1 << 20).unwrap();
         for key in 0..12 {
             rocks.db.put([key], b"").unwrap();
             rocks.db.flush().unwrap();

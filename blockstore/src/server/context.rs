@@ -8,7 +8,7 @@ use super::{lease::Lease, monitoring::ServerMetrics, replicas::Replicas};
 use crate::{
     ids::ServerId,
     protocol::message::Refusal,
-    store::{Store, StoreError},
+    store::{Store, StoreError, lookups},
 };
 
 /// The store, the lease and the replicas of one server. State that only some parts use does not
@@ -59,6 +59,21 @@ impl Context {
             Ok(reason) => reason.clone().unwrap_or_default(),
             Err(_) => "the server was dropped".to_owned(),
         }
+    }
+
+    /// Runs `work`, which only looks blocks up. If the index needs its disk, `work` runs again on a
+    /// blocking thread, so that other requests do not wait.
+    pub(super) async fn look_up<T: Send + 'static>(
+        &self,
+        work: impl Fn(&dyn Store) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, Refusal> {
+        let found = if let Some(found) = lookups::from_cache(|| work(&*self.store)) {
+            found
+        } else {
+            let store = Arc::clone(&self.store);
+            self.world.blocking(move || work(&*store)).await
+        };
+        found.map_err(|error| self.refuse(&error))
     }
 
     /// Converts a store error into a refusal. If the store has stopped, the server fails too.

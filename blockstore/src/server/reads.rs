@@ -158,9 +158,9 @@ impl Reads {
             let found = match catalog.view(read.volume) {
                 Ok(None) => self.read_piece(replica, read, verify).await?,
                 Ok(Some(view)) => {
-                    let pieces = read
-                        .split(&*self.context.store, view)
-                        .map_err(|it| self.context.refuse(&it))?;
+                    let view = view.clone();
+                    let pieces =
+                        self.context.look_up(move |store| read.split(store, &view)).await?;
                     let mut results = Vec::with_capacity(pieces.len());
                     for piece in &pieces {
                         results.push(self.read_piece(replica, *piece, verify).await?);

@@ -14,7 +14,7 @@ use super::{
 use crate::{
     bug::{self, Bug},
     disk::{BLOCK, CHUNK, PAGE},
-    ids::{BlockId, BlockVersion},
+    ids::{BlockId, BlockVersion, Volume},
     protocol::{
         message::{BlockContent, Change, Discard, Write},
         mutation::Purge,
@@ -43,19 +43,20 @@ impl Edit {
         Self { deleted, ..Self::default() }
     }
 
-    /// The older versions that `write` changes only in part: at most its first and its last block.
-    /// May block for index lookups.
+    /// The older versions that a write of the bytes from `first` to `last` changes only in part: at
+    /// most its first and its last block. May block for index lookups.
     pub(crate) fn sources(
         store: &dyn Store,
         view: &Lineage,
-        write: &Write,
+        volume: Volume,
+        first: u64,
+        last: u64,
     ) -> Result<Vec<BlockId>, StoreError> {
-        let last = write.offset + (write.body.len() as u64 - 1);
-        let mut ends = vec![write.offset / BLOCK, last / BLOCK];
+        let mut ends = vec![first / BLOCK, last / BLOCK];
         ends.dedup();
         let mut sources = Vec::new();
-        for block in ends.into_iter().map(|block| BlockId { volume: write.volume, block }) {
-            if !covers(write.offset, last, block) && !bug::is_enabled(Bug::SkipCopyOnWrite) {
+        for block in ends.into_iter().map(|block| BlockId { volume, block }) {
+            if !covers(first, last, block) && !bug::is_enabled(Bug::SkipCopyOnWrite) {
                 let source = epochs::resolve(store, view, block)?;
                 if source != block && store.has_pages(source)? {
                     sources.push(source);

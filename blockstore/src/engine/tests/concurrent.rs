@@ -86,7 +86,7 @@ impl Index for HookedIndex {
 pub(super) fn open_hooked(world: &World, dir: &Path) -> (Arc<Engine>, Arc<Hooks>) {
     let hooks = Arc::new(Hooks::default());
     let index = |path: &Path| {
-        let rocks = rocks::Rocks::open(&world.disk, path)?;
+        let rocks = rocks::Rocks::open(&world.disk, path, 16 << 20)?;
         Ok(Arc::new(HookedIndex(rocks, Arc::clone(&hooks))) as Arc<dyn Index>)
     };
     let config = settings(dir);

@@ -42,8 +42,9 @@ impl Host {
         let disk = self.disk.clone();
         let clock = self.clock.clone();
         let world = World { disk, clock, tasks: Arc::new(Inline), ..world.clone() };
-        let index =
-            |path: &Path| Ok(Arc::new(rocks::Rocks::open(&world.disk, path)?) as Arc<dyn Index>);
+        let index = |path: &Path| {
+            Ok(Arc::new(rocks::Rocks::open(&world.disk, path, 16 << 20)?) as Arc<dyn Index>)
+        };
         Engine::with_index(&world, config, index, CommitterMode::Stepped)
     }
 

@@ -279,3 +279,25 @@ fn index_rotates_its_manifest_and_its_log() {
         }
     });
 }
+
+#[test]
+fn attempt_does_not_wait_for_the_index() {
+    on_runtime(|world, dir| {
+        let engine = open(world, dir);
+        write_blocks(&engine, 0..1000);
+        engine.close(true).unwrap();
+        drop(engine);
+        let engine = reopened(world, dir);
+        check_blocks(&engine, [0]);
+        let block = |block| BlockId { volume: VOLUME, block };
+        let list = || engine.list(HashRange::ALL, Some(block(700)), 1).unwrap_or_default().0.len();
+        assert!(engine.try_read(VOLUME, 500 * BLOCK, 512).is_none());
+        assert_eq!(crate::store::lookups::from_cache(list), None);
+        check_blocks(&engine, [500]);
+        assert_eq!(list(), 1);
+        assert_eq!(crate::store::lookups::from_cache(list), Some(1));
+        let version = || engine.version(block(500));
+        assert_eq!(crate::store::lookups::from_cache(version), Some(Ok(super::version(501))));
+        assert_eq!(engine.failure(), None);
+    });
+}

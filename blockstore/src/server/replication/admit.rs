@@ -12,7 +12,7 @@ use crate::{
     },
     server::replica::ChainReplica,
     snapshot::Catalog,
-    store::{StoreError, epochs},
+    store::{Store, StoreError, epochs},
 };
 
 /// Where a mutation comes from.
@@ -32,6 +32,15 @@ impl Replication {
         ticket: &Ticket,
         mutation: &mut Mutation,
     ) -> Result<Admission, Refusal> {
+        // The condition is checked under the machine's lock, so its rows must be in the cache by then.
+        if let Some(Change::Write(write)) = mutation.data()
+            && write.condition.is_some()
+        {
+            let catalog = replica.machine.lock().catalog();
+            let volume = catalog.stamp(write.volume).unwrap_or(write.volume);
+            let block = BlockId::containing(volume, write.offset);
+            self.context.look_up(move |store| current_version(store, &catalog, block)).await?;
+        }
         // Each attempt stamps the volume that the client named.
         let volume = mutation.data().map(Change::volume);
         if mutation.changes_base()
@@ -98,7 +107,7 @@ impl Replication {
                 && self.fences.contains(ticket.writer.session)
                 && !bug::is_enabled(Bug::AdmitFenced);
             let version = |block| {
-                self.current_version(&catalog, block).map_err(|error| {
+                current_version(&*self.context.store, &catalog, block).map_err(|error| {
                     lookup_error = Some(error);
                     Refusal::Stopped(self.context.server)
                 })
@@ -125,21 +134,21 @@ impl Replication {
         }
         Ok(Some(admission))
     }
+}
 
-    /// The version of a block of the volume's current content, for a conditional write.
-    fn current_version(
-        &self,
-        catalog: &Catalog,
-        block: BlockId,
-    ) -> Result<BlockVersion, StoreError> {
-        let family = catalog.family(block.volume);
-        let stored = match family.and_then(|family| family.writer_of(block.volume.epoch())) {
-            Some(view) => epochs::resolve(&*self.context.store, view, block)?,
-            None => block,
-        };
-        let is_whiteout = stored.volume.is_epoch() && !self.context.store.has_pages(stored)?;
-        if is_whiteout { Ok(BlockVersion::default()) } else { self.context.store.version(stored) }
-    }
+/// The version of a block of the volume's current content, for a conditional write.
+fn current_version(
+    store: &dyn Store,
+    catalog: &Catalog,
+    block: BlockId,
+) -> Result<BlockVersion, StoreError> {
+    let family = catalog.family(block.volume);
+    let stored = match family.and_then(|family| family.writer_of(block.volume.epoch())) {
+        Some(view) => epochs::resolve(store, view, block)?,
+        None => block,
+    };
+    let is_whiteout = stored.volume.is_epoch() && !store.has_pages(stored)?;
+    if is_whiteout { Ok(BlockVersion::default()) } else { store.version(stored) }
 }
 
 /// Whether a mutation of `volume` would change an epoch that has ended.

@@ -16,7 +16,7 @@ use crate::{
     },
     server::replica::ChainReplica,
     snapshot::{Catalog, Lineage},
-    store::{StoreError, copy_on_write::Edit},
+    store::{Store, StoreError, copy_on_write::Edit},
 };
 
 /// Limit on the discards of more than one chunk whose whiteouts are in memory at a time.
@@ -94,16 +94,21 @@ impl Replication {
         let group = replica.hashes;
         let mut permit = None;
         let edit = match change.clone() {
-            Change::Write(write) => match Edit::sources(&*store, &view, &write) {
-                Ok(sources) if sources.is_empty() => Edit::write(&*store, &write, &sources),
-                Ok(sources) => {
+            Change::Write(write) => {
+                let (volume, first) = (write.volume, write.offset);
+                let last = first + (write.body.len() as u64 - 1);
+                let find =
+                    move |store: &dyn Store| Edit::sources(store, &view, volume, first, last);
+                let sources = self.context.look_up(find).await?;
+                if sources.is_empty() {
+                    Edit::write(&*store, &write, &sources)
+                } else {
                     self.context
                         .world
                         .blocking(move || Edit::write(&*store, &write, &sources))
                         .await
                 }
-                Err(error) => Err(error),
-            },
+            }
             Change::Discard(discard) => {
                 if discard.length > CHUNK {
                     permit = Arc::clone(&self.large_discards).acquire_owned().await.ok();

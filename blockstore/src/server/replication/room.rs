@@ -18,7 +18,7 @@ use crate::{
         request::{ServerReply, ServerRequest},
     },
     server::replica::ChainReplica,
-    store::{StoreError, epochs},
+    store::{Store, StoreError, epochs},
 };
 
 fn write_of(mutation: &Mutation) -> Option<&Write> {
@@ -47,7 +47,7 @@ impl Replication {
             return Ok(false);
         }
         let full = replica.full_members.lock().clone();
-        if full.is_empty() || self.is_overwrite(replica, write)? {
+        if full.is_empty() || self.is_overwrite(replica, write).await? {
             return Ok(true);
         }
         for server in full {
@@ -96,7 +96,7 @@ impl Replication {
         };
         self.space.make_room(bytes, deadline).await?;
         Ok(self.space.has_room(write.durable)
-            || self.space.has_room(true) && self.is_overwrite(replica, write)?)
+            || self.space.has_room(true) && self.is_overwrite(replica, write).await?)
     }
 
     async fn ask_for_room(
@@ -127,24 +127,27 @@ impl Replication {
         Ok(true)
     }
 
-    /// Whether `write` only replaces blocks that no other view keeps. May block for index lookups.
-    fn is_overwrite(&self, replica: &ChainReplica, write: &Write) -> Result<bool, Refusal> {
-        let (catalog, store) = (replica.machine.lock().catalog(), &*self.context.store);
+    /// Whether `write` only replaces blocks that no other view keeps.
+    async fn is_overwrite(&self, replica: &ChainReplica, write: &Write) -> Result<bool, Refusal> {
+        let (catalog, blocks) = (replica.machine.lock().catalog(), blocks_of(write));
         let Ok(volume) = catalog.stamp(write.volume) else { return Ok(false) };
-        let family = catalog.family(volume);
-        let views = family.and_then(|it| Some((it.writer_of(volume.epoch())?, it)));
-        let is_replaced = |block| -> Result<bool, StoreError> {
-            let Some((live, family)) = views else { return store.has_pages(block) };
-            let stored = epochs::resolve(store, live, block)?;
-            let shared = family.shared_part(live);
-            Ok(shared.is_none_or(|it| !it.contains(stored.volume.epoch()))
-                && store.has_pages(stored)?)
-        };
-        for block in blocks_of(write).map(|block| BlockId { volume, block }) {
-            if !is_replaced(block).map_err(|error| self.context.refuse(&error))? {
-                return Ok(false);
+        let replaces_all = move |store: &dyn Store| {
+            let family = catalog.family(volume);
+            let views = family.and_then(|it| Some((it.writer_of(volume.epoch())?, it)));
+            let is_replaced = |block| -> Result<bool, StoreError> {
+                let Some((live, family)) = views else { return store.has_pages(block) };
+                let stored = epochs::resolve(store, live, block)?;
+                let shared = family.shared_part(live);
+                Ok(shared.is_none_or(|it| !it.contains(stored.volume.epoch()))
+                    && store.has_pages(stored)?)
+            };
+            for block in blocks.clone() {
+                if !is_replaced(BlockId { volume, block })? {
+                    return Ok(false);
+                }
             }
-        }
-        Ok(true)
+            Ok(true)
+        };
+        self.context.look_up(replaces_all).await
     }
 }

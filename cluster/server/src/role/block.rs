@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use blockstore::{
     engine::{Engine, EngineConfig},
     ids::ServerId,
+    internal::EngineOptions,
     protocol::{
         bulk::{BulkService, ConnectionPool},
         link::MapLink,
@@ -72,7 +73,9 @@ impl BlockServer {
         settings.versions = identity::versions();
         world::raise_descriptor_limit();
         let engine_world = world.clone();
-        let opened = world.blocking(move || Engine::open(&engine_world, settings)).await;
+        let options = EngineOptions { index_cache: config.index_cache.map(|mib| mib << 20) };
+        let opened =
+            world.blocking(move || Engine::open_with(&engine_world, settings, &options)).await;
         let engine = Arc::new(opened.or_fail(Kind::Failed, cannot)?);
         super::limitations::report(world, &config.dir);
         let store: Arc<dyn Store> = engine.clone();

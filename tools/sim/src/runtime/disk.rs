@@ -535,8 +535,16 @@ fn index_failed(error: &io::Error) -> StoreError {
     StoreError::Stopped(format!("the index failed: {error}"))
 }
 
+impl SimIndex {
+    fn miss_cache_sometimes(&self) -> Result<(), StoreError> {
+        let is_miss = blockstore::internal::is_cache_only() && self.disk.0.lock().rng.chance(3);
+        if is_miss { Err(blockstore::internal::cache_miss()) } else { Ok(()) }
+    }
+}
+
 impl Rows for SimIndex {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        self.miss_cache_sometimes()?;
         let get = |state: &mut State| Ok(state.rows.get(key).cloned());
         self.disk.with(self.epoch, get).map_err(|error| index_failed(&error))
     }
@@ -554,6 +562,7 @@ impl Index for SimIndex {
         before: &[u8],
         each: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), StoreError> {
+        self.miss_cache_sometimes()?;
         let range = (Bound::Included(from.to_vec()), Bound::Excluded(before.to_vec()));
         let copy = |state: &mut State| {
             let rows = state.rows.range(range);
