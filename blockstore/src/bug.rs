@@ -258,6 +258,11 @@ world::seeded_bugs! {
             "garbage collection does not look where a deleted view differed from the others",
             Test("new_garbage_is_in_a_suspect_epoch")
         ),
+        FillFragmentsFirst(
+            "fill-fragments-first",
+            "a large file is scattered over the free slots between other blocks",
+            Test("large_file_lies_in_runs_on_an_aged_disk")
+        ),
         RecordSyncs(
             "record-syncs",
             "each sync of the catalog leaves a deduplication record in every chain",

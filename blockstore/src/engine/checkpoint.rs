@@ -18,10 +18,12 @@ use super::{
     marks::{Log, Mark},
     queue::Waiter,
     rows::{self, Entry, Slot},
+    slots::{Placement, RUN_SLOTS},
 };
 use crate::{
-    bug::{self, Bug},
+    bug::{self, Bug, InternalBug},
     disk::{BLOCK, PAGE},
+    ids::BlockId,
     protocol::message::checksum,
     store::{
         HashRange, StoreError,
@@ -48,6 +50,9 @@ pub(super) struct Checkpointer {
 /// The writes of one checkpoint.
 struct CheckpointWrites<'a> {
     core: &'a EngineCore,
+    changes: &'a Layer,
+    /// The block that was written last, and its slot.
+    last: Option<(BlockId, Slot)>,
     batch: Batch,
     digests: DigestChanges,
     chunks: ChunkChanges,
@@ -97,7 +102,7 @@ impl Checkpointer {
 
     /// Writes the changes to slots and index. Recovery then starts at `generation`.
     fn write_checkpoint(&self, changes: &Layer, generation: Generation) -> Result<(), StoreError> {
-        let mut writes = CheckpointWrites::new(&self.core);
+        let mut writes = CheckpointWrites::new(&self.core, changes);
         for (key, dirty) in &changes.blocks {
             self.write_block(&mut writes, *key, dirty)?;
         }
@@ -187,9 +192,13 @@ impl Checkpointer {
         let slot = match &old {
             Some(old) if !relocate => old.slot,
             _ => {
-                self.core.slots.lock().take(&self.core.files).map_err(|error| disk_error(&error))?
+                let (core, placement) = (&*self.core, writes.placement(key, old.is_none())?);
+                let taken =
+                    core.slots.lock().take(&core.files, placement, || core.has_room_for_runs());
+                taken.map_err(|error| disk_error(&error))?
             }
         };
+        writes.last = Some((key.id, slot));
         writes.installed.extend(dirty.replaced.then_some(slot));
         let mut entry = Entry { slot, version, valid: kept | changed, sums };
         let source = old.as_ref().filter(|_| relocate);
@@ -339,11 +348,13 @@ impl State {
 }
 
 impl<'a> CheckpointWrites<'a> {
-    fn new(core: &'a EngineCore) -> Self {
+    fn new(core: &'a EngineCore, changes: &'a Layer) -> Self {
         let (batch, writer) = (Batch::default(), Writer::new(&core.files));
         let digests = DigestChanges::default();
         Self {
             core,
+            changes,
+            last: None,
             batch,
             digests,
             chunks: ChunkChanges::default(),
@@ -354,6 +365,32 @@ impl<'a> CheckpointWrites<'a> {
             buffered_pages: 0,
             step_pages: 0,
         }
+    }
+
+    /// The first block of a MiB starts a run if the others come with it, or if a file grows into it.
+    fn placement(&self, key: Key, is_new: bool) -> Result<Placement, StoreError> {
+        let neighbour = |block| Key::of(BlockId { block, ..key.id });
+        let previous = match (key.id.block.checked_sub(1).map(neighbour), self.last) {
+            (None, _) => None,
+            (Some(previous), Some((last, slot))) if previous.id == last => Some(slot),
+            (Some(previous), _) => match index::entry(&*self.core.index, previous) {
+                Err(StoreError::Damaged { .. }) => None,
+                entry => entry?.map(|it| it.slot).filter(|it| *it != Slot::NONE),
+            },
+        };
+        let is_written = |block| {
+            self.changes.blocks.get(&neighbour(block)).is_some_and(|dirty| dirty.mask() != 0)
+        };
+        let is_run = key.id.block.is_multiple_of(RUN_SLOTS)
+            && (is_new && previous.is_some()
+                || (key.id.block..key.id.block + RUN_SLOTS).all(is_written));
+        Ok(match previous {
+            _ if is_run && !InternalBug::FillFragmentsFirst.is_enabled() => {
+                Placement::Run(previous)
+            }
+            Some(slot) => Placement::After(slot),
+            None => Placement::Anywhere,
+        })
     }
 
     /// Buffers pages of one slot, so that adjacent pages are written with one call.

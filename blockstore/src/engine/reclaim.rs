@@ -3,14 +3,19 @@
 //! A slot becomes spare only after the commit that freed it is durable and no read uses it, so a
 //! punch needs no sync and is safe at any crash. Slots are withdrawn from the allocator while they
 //! are punched. Only slots that were not needed for a whole [`INTERVAL`] are punched, so steady
-//! rewriting reuses slots without punching or preallocating.
+//! rewriting reuses slots without punching or preallocating. Single slots are punched only when the
+//! host's space is scarce.
 
 use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use world::Time;
 
-use super::{EngineCore, files::FILE_UNITS, slots::Punch};
+use super::{
+    EngineCore,
+    files::FILE_UNITS,
+    slots::{Punch, Scope},
+};
 use crate::disk::BLOCK;
 
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -58,7 +63,8 @@ impl Reclaimer {
 
 impl Progress {
     fn pass(&mut self, core: &EngineCore) {
-        let result = self.punch_surplus(core).and_then(|()| self.verify_holes(core));
+        let scope = if core.is_space_scarce() { Scope::All } else { Scope::Runs };
+        let result = self.punch_surplus(core, scope).and_then(|()| self.verify_holes(core));
         // A failed punch loses no data. A full ext4 can refuse one, for example.
         if let Err(error) = &result
             && !self.failure_logged
@@ -69,12 +75,12 @@ impl Progress {
         self.failure_logged = result.is_err();
     }
 
-    fn punch_surplus(&mut self, core: &EngineCore) -> io::Result<()> {
-        let mut surplus = core.slots.lock().take_surplus();
+    fn punch_surplus(&mut self, core: &EngineCore, scope: Scope) -> io::Result<()> {
+        let mut surplus = core.slots.lock().take_surplus(scope);
         while core.is_running() {
             let punch = {
                 let mut slots = core.slots.lock();
-                let Some(punch) = slots.begin_punch_of_spare(surplus) else { break };
+                let Some(punch) = slots.begin_punch_of_spare(surplus, scope) else { break };
                 core.state.lock().slots = slots.counts();
                 punch
             };
@@ -87,19 +93,30 @@ impl Progress {
         Ok(())
     }
 
-    /// Punches the holes of each unverified file that occupies more than its slots account for.
+    /// Accounts for the space of each unverified file that occupies more than its slots: punches the
+    /// free runs, and makes the fragments spare.
     fn verify_holes(&mut self, core: &EngineCore) -> io::Result<()> {
         while let Some(&file) = self.unverified.last()
             && core.is_running()
         {
             let units = file * FILE_UNITS..(file + 1) * FILE_UNITS;
-            let expected = core.slots.lock().allocated_in(units.clone()) * BLOCK;
-            if core.files.allocated(file.into())? > expected + METADATA_ALLOWANCE {
-                for unit in units.take_while(|_| core.is_running()) {
-                    let Some(punch) = core.slots.lock().begin_punch_of_holes(unit) else {
-                        continue;
-                    };
-                    core.punch(&punch)?;
+            let has_allocated_holes = || {
+                let slots = core.slots.lock().allocated_in(units.clone());
+                core.files.allocated(file.into()).map(|it| it > slots * BLOCK + METADATA_ALLOWANCE)
+            };
+            let each_unit = || units.clone().take_while(|_| core.is_running());
+            let scope = if core.is_space_scarce() { Scope::All } else { Scope::Runs };
+            if has_allocated_holes()? {
+                for unit in each_unit() {
+                    let punch = core.slots.lock().begin_punch_of_holes(unit, scope);
+                    punch.map_or(Ok(()), |punch| core.punch(&punch))?;
+                }
+            }
+            if scope == Scope::Runs && has_allocated_holes()? {
+                for unit in each_unit() {
+                    let mut slots = core.slots.lock();
+                    slots.restore_fragments(&core.files, unit)?;
+                    core.state.lock().slots = slots.counts();
                 }
             }
             self.unverified.remove(&file);

@@ -8,6 +8,12 @@
 //!
 //! A new block is journaled only after a spare slot is *promised* to it. A checkpoint can thus finish
 //! on a disk that has filled up since.
+//!
+//! A *run* is an aligned MiB of slots. Each MiB of a large file gets a free run, so that it costs one
+//! seek. The spare slots of all other runs are *fragments*, and take the small changes. They stay
+//! allocated while the disk has room, or the host would build the next runs from the gaps.
+
+mod bitmap;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,16 +21,14 @@ use std::{
     ops::Range,
 };
 
+pub(super) use self::bitmap::RUN_SLOTS;
+use self::bitmap::{
+    Bitmap, EMPTY, FULL, bit_of, count, lowest, ranges, union, unit_of, whole_runs, without,
+};
 use super::{
     files::{FILE_UNITS, Files},
     rows::{Slot, UNIT_SLOTS},
 };
-
-/// One bit for each slot of a unit.
-pub(super) type Bitmap = [u64; 4];
-
-const EMPTY: Bitmap = [0; 4];
-const FULL: Bitmap = [u64::MAX; 4];
 
 /// Spare slots that are never returned to the host: 16 MiB.
 const KEPT_SPARE: u64 = UNIT_SLOTS;
@@ -32,6 +36,7 @@ const KEPT_SPARE: u64 = UNIT_SLOTS;
 const START_REFILLS: usize = 16;
 
 /// Which slots are taken, spare or holes.
+#[derive(Default)]
 pub(crate) struct Slots {
     /// The taken slots of each unit.
     units: Vec<Bitmap>,
@@ -39,15 +44,48 @@ pub(crate) struct Slots {
     spare: BTreeMap<u32, Bitmap>,
     /// Units with holes, except a unit that is being punched.
     sparse: BTreeSet<u32>,
+    /// The units with a spare run, those with fragments, and the sparse ones with a run of holes.
+    with_spare_run: BTreeSet<u32>,
+    with_fragments: BTreeSet<u32>,
+    with_run_of_holes: BTreeSet<u32>,
     /// Units whose bitmap row must be written.
     touched: BTreeSet<u32>,
     /// Slots that the running checkpoint frees.
     freed: Vec<Slot>,
     used: u64,
-    spare_count: u64,
-    /// The minimum of `spare_count` since [`Slots::take_surplus`].
-    low_water: u64,
+    spare_count: SpareCount,
+    /// The minima of `spare_count` since [`Slots::take_surplus`].
+    low_water: SpareCount,
     promised: Promised,
+}
+
+#[derive(Clone, Copy, Default)]
+struct SpareCount {
+    all: u64,
+    in_runs: u64,
+}
+
+/// Where a block should go.
+#[derive(Clone, Copy)]
+pub(super) enum Placement {
+    Anywhere,
+    /// Behind this slot, which has the previous block.
+    After(Slot),
+    /// At the start of a free run, preferably behind this slot.
+    Run(Option<Slot>),
+}
+
+/// Which free slots an operation affects.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scope {
+    Runs,
+    All,
+}
+
+impl Scope {
+    fn of(self, slots: Bitmap) -> Bitmap {
+        if self == Self::Runs { whole_runs(slots) } else { slots }
+    }
 }
 
 /// The numbers of spare slots that journaled blocks will take.
@@ -72,18 +110,11 @@ pub(super) struct Punch {
 impl Slots {
     /// Creates the allocator from the bitmap of each unit.
     pub(crate) fn new(units: Vec<Bitmap>) -> Self {
-        let sparse = (0..).zip(&units).filter(|(_, bits)| **bits != FULL).map(|(unit, _)| unit);
-        Self {
-            sparse: sparse.collect(),
-            used: units.iter().map(count).sum(),
-            units,
-            spare: BTreeMap::new(),
-            touched: BTreeSet::new(),
-            freed: Vec::new(),
-            spare_count: 0,
-            low_water: 0,
-            promised: Promised::default(),
+        let mut slots = Self { used: units.iter().map(count).sum(), units, ..Self::default() };
+        for unit in 0..slots.units.len() as u32 {
+            slots.set_sparse(unit, slots.holes(unit) != EMPTY);
         }
+        slots
     }
 
     /// The units that have a taken slot, in order.
@@ -93,7 +124,8 @@ impl Slots {
 
     /// Makes all free slots spare, for a disk that cannot punch holes.
     pub(super) fn assume_no_holes(&mut self) {
-        while let Some(unit) = self.sparse.pop_first() {
+        while let Some(&unit) = self.sparse.first() {
+            self.set_sparse(unit, false);
             self.add_spare(unit, self.holes(unit));
         }
     }
@@ -103,7 +135,7 @@ impl Slots {
     pub(super) fn restore_spare(&mut self, files: &Files) {
         for _ in 0..START_REFILLS {
             // `take` reports the error if the slots are needed.
-            if self.spare_count >= KEPT_SPARE
+            if self.spare_count.all >= KEPT_SPARE
                 || self.sparse.is_empty()
                 || self.refill(files, UNIT_SLOTS).is_err()
             {
@@ -125,66 +157,126 @@ impl Slots {
     }
 
     fn ensure_spare(&mut self, files: &Files, slots: u64) -> io::Result<()> {
-        while self.spare_count < slots {
+        while self.spare_count.all < slots {
             self.refill(files, files.affordable_slots())?;
         }
         Ok(())
     }
 
-    /// Takes the lowest spare slot, preallocating more if there is none.
-    pub(crate) fn take(&mut self, files: &Files) -> io::Result<Slot> {
+    /// Takes a spare slot, preallocating more if there is none. Runs are preallocated only if
+    /// `has_room` says so: a nearly full disk must use its fragments.
+    pub(super) fn take(
+        &mut self,
+        files: &Files,
+        placement: Placement,
+        has_room: impl FnOnce() -> bool,
+    ) -> io::Result<Slot> {
+        let behind = |slot: Slot| Slot(slot.0 + 1);
+        let wanted = match placement {
+            Placement::Anywhere => None,
+            Placement::After(slot) => {
+                Some(behind(slot)).filter(|it| self.is_spare(*it, Scope::All))
+            }
+            Placement::Run(after) => {
+                let next = after.map(behind).filter(|it| self.is_spare(*it, Scope::Runs));
+                next.or_else(|| self.first_run(files, has_room))
+            }
+        };
         self.ensure_spare(files, self.promised.next_checkpoint + 1)?;
         self.promised.running_checkpoint = self.promised.running_checkpoint.saturating_sub(1);
-        let mut first = self.spare.first_entry().expect("there is a spare slot");
-        let (unit, spare) = (*first.key(), first.get_mut());
-        let word = spare.iter().position(|word| *word != 0).expect("empty bitmaps are removed");
-        let bit = spare[word].trailing_zeros();
-        spare[word] &= !(1 << bit);
-        if *spare == EMPTY {
-            first.remove();
-        }
-        assert_eq!(self.units[unit as usize][word] & (1 << bit), 0, "a spare slot is taken");
-        self.units[unit as usize][word] |= 1 << bit;
+        let slot = wanted.unwrap_or_else(|| self.first_single());
+        let (unit, bit) = (unit_of(slot), bit_of(slot));
+        assert_eq!(without(bit, self.units[unit as usize]), bit, "a spare slot is taken");
+        self.units[unit as usize] = union(self.units[unit as usize], bit);
+        self.set_spare(unit, without(self.spare_of(unit), bit));
         self.touched.insert(unit);
         self.used += 1;
-        self.remove_spare_count(1);
-        Ok(Slot(u64::from(unit) * UNIT_SLOTS + word as u64 * 64 + u64::from(bit)))
+        Ok(slot)
+    }
+
+    fn is_spare(&self, slot: Slot, scope: Scope) -> bool {
+        without(bit_of(slot), scope.of(self.spare_of(unit_of(slot)))) == EMPTY
+    }
+
+    /// The start of the lowest spare run. After an error the block can still take a fragment.
+    fn first_run(&mut self, files: &Files, has_room: impl FnOnce() -> bool) -> Option<Slot> {
+        if self.with_spare_run.is_empty() && has_room() {
+            let (unit, holes) = self.holes_or_new_unit(self.with_run_of_holes.first()).ok()?;
+            let runs = whole_runs(holes);
+            ranges(unit, runs).try_for_each(|slots| files.allocate(slots)).ok()?;
+            self.add_allocated(unit, runs);
+        }
+        let unit = *self.with_spare_run.first()?;
+        Some(ranges(unit, whole_runs(self.spare_of(unit))).next()?.start)
+    }
+
+    /// The lowest fragment, or else the lowest spare slot.
+    fn first_single(&self) -> Slot {
+        let unit = self.with_fragments.first().or(self.with_spare_run.first());
+        let unit = *unit.expect("there is a spare slot");
+        let spare = self.spare_of(unit);
+        let mut fragments = ranges(unit, without(spare, whole_runs(spare)));
+        fragments.next().or_else(|| ranges(unit, spare).next()).expect("it is in this unit").start
     }
 
     /// Preallocates at most `limit` holes of the lowest sparse unit, or else of a new unit.
     fn refill(&mut self, files: &Files, limit: u64) -> io::Result<()> {
-        let (unit, holes) = match self.sparse.first() {
-            Some(unit) => (*unit, self.holes(*unit)),
-            None => (u32::try_from(self.units.len()).map_err(io::Error::other)?, FULL),
-        };
+        let (unit, holes) = self.holes_or_new_unit(self.sparse.first())?;
         let filled = lowest(holes, limit);
         if let Some(all) = ranges(unit, filled).reduce(|first, last| first.start..last.end) {
             files.allocate(all)?;
         }
-        if !self.sparse.remove(&unit) {
-            self.units.push(EMPTY);
-        }
-        self.sparse.extend((filled != holes).then_some(unit));
-        self.add_spare(unit, filled);
+        self.add_allocated(unit, filled);
         Ok(())
     }
 
-    fn holes(&self, unit: u32) -> Bitmap {
-        let (taken, spare) = (self.units[unit as usize], self.spare.get(&unit).unwrap_or(&EMPTY));
-        std::array::from_fn(|word| !(taken[word] | spare[word]))
-    }
-
-    fn add_spare(&mut self, unit: u32, slots: Bitmap) {
-        if slots != EMPTY {
-            let spare = self.spare.entry(unit).or_insert(EMPTY);
-            *spare = std::array::from_fn(|word| spare[word] | slots[word]);
-            self.spare_count += count(&slots);
+    fn holes_or_new_unit(&self, unit: Option<&u32>) -> io::Result<(u32, Bitmap)> {
+        match unit {
+            Some(unit) => Ok((*unit, self.holes(*unit))),
+            None => Ok((u32::try_from(self.units.len()).map_err(io::Error::other)?, FULL)),
         }
     }
 
-    fn remove_spare_count(&mut self, slots: u64) {
-        self.spare_count -= slots;
-        self.low_water = self.low_water.min(self.spare_count);
+    /// Makes holes spare. `unit` may be the next new one.
+    fn add_allocated(&mut self, unit: u32, slots: Bitmap) {
+        if unit as usize == self.units.len() {
+            self.units.push(EMPTY);
+        }
+        self.add_spare(unit, slots);
+        self.set_sparse(unit, self.holes(unit) != EMPTY);
+    }
+
+    fn spare_of(&self, unit: u32) -> Bitmap {
+        self.spare.get(&unit).copied().unwrap_or(EMPTY)
+    }
+
+    fn holes(&self, unit: u32) -> Bitmap {
+        without(FULL, union(self.units[unit as usize], self.spare_of(unit)))
+    }
+
+    fn add_spare(&mut self, unit: u32, slots: Bitmap) {
+        self.set_spare(unit, union(self.spare_of(unit), slots));
+    }
+
+    fn set_spare(&mut self, unit: u32, slots: Bitmap) {
+        let old = match slots {
+            EMPTY => self.spare.remove(&unit),
+            _ => self.spare.insert(unit, slots),
+        };
+        let (old, runs) = (old.unwrap_or(EMPTY), whole_runs(slots));
+        set_member(&mut self.with_spare_run, unit, runs != EMPTY);
+        set_member(&mut self.with_fragments, unit, runs != slots);
+        let SpareCount { all, in_runs } = &mut self.spare_count;
+        *all = *all + count(&slots) - count(&old);
+        *in_runs = *in_runs + count(&runs) - count(&whole_runs(old));
+        self.low_water.all = self.low_water.all.min(*all);
+        self.low_water.in_runs = self.low_water.in_runs.min(*in_runs);
+    }
+
+    fn set_sparse(&mut self, unit: u32, is_sparse: bool) {
+        let has_run = is_sparse && whole_runs(self.holes(unit)) != EMPTY;
+        set_member(&mut self.sparse, unit, is_sparse);
+        set_member(&mut self.with_run_of_holes, unit, has_run);
     }
 
     /// Frees a slot with the next commit. The slot is not reused before [`Slots::release`].
@@ -201,8 +293,7 @@ impl Slots {
             .collect();
         for slot in &self.freed {
             if let Some(bits) = rows.get_mut(&unit_of(*slot)) {
-                let (word, bit) = place(*slot);
-                bits[word] &= !(1 << bit);
+                *bits = without(*bits, bit_of(*slot));
             }
         }
         rows.into_iter().collect()
@@ -212,51 +303,67 @@ impl Slots {
     pub(crate) fn release(&mut self) {
         self.promised.running_checkpoint = 0;
         for slot in std::mem::take(&mut self.freed) {
-            let (word, bit) = place(slot);
-            let (unit, mut bits) = (unit_of(slot), EMPTY);
-            bits[word] = 1 << bit;
-            self.units[unit as usize][word] &= !bits[word];
-            self.add_spare(unit, bits);
+            let (unit, bit) = (unit_of(slot), bit_of(slot));
+            self.units[unit as usize] = without(self.units[unit as usize], bit);
+            self.add_spare(unit, bit);
             self.used -= 1;
         }
     }
 
     /// How many slots are taken, and how many are spare.
     pub(crate) fn counts(&self) -> (u64, u64) {
-        (self.used, self.spare_count)
+        (self.used, self.spare_count.all)
     }
 
     /// The number of spare slots beyond [`KEPT_SPARE`] that were not needed since the last call.
-    pub(super) fn take_surplus(&mut self) -> u64 {
-        std::mem::replace(&mut self.low_water, self.spare_count).saturating_sub(KEPT_SPARE)
+    pub(super) fn take_surplus(&mut self, scope: Scope) -> u64 {
+        let SpareCount { all, in_runs } = std::mem::replace(&mut self.low_water, self.spare_count);
+        all.saturating_sub(KEPT_SPARE).min(if scope == Scope::Runs { in_runs } else { all })
     }
 
     /// Withdraws at most `limit` spare slots of the highest unit that has any. [`KEPT_SPARE`] stay.
-    pub(super) fn begin_punch_of_spare(&mut self, limit: u64) -> Option<Punch> {
+    pub(super) fn begin_punch_of_spare(&mut self, limit: u64, scope: Scope) -> Option<Punch> {
         let needed = KEPT_SPARE.max(self.promised.total());
-        let limit = limit.min(self.spare_count.saturating_sub(needed));
-        if limit == 0 {
-            return None;
-        }
-        let (unit, spare) = self.spare.pop_last()?;
-        let kept = lowest(spare, count(&spare).saturating_sub(limit));
-        let slots = std::array::from_fn(|word| spare[word] & !kept[word]);
-        if kept != EMPTY {
-            self.spare.insert(unit, kept);
-        }
-        self.remove_spare_count(count(&slots));
-        self.sparse.remove(&unit);
+        let limit = limit.min(self.spare_count.all.saturating_sub(needed));
+        let unit = match scope {
+            Scope::Runs => *self.with_spare_run.last()?,
+            Scope::All => *self.spare.last_key_value()?.0,
+        };
+        let spare = self.spare_of(unit);
+        let candidates = scope.of(spare);
+        let kept = lowest(candidates, count(&candidates).saturating_sub(limit));
+        let slots = Some(scope.of(without(candidates, kept))).filter(|it| *it != EMPTY)?;
+        self.set_spare(unit, without(spare, slots));
+        self.set_sparse(unit, false);
         Some(Punch { unit, slots })
     }
 
     /// Withdraws the slots of `unit` that count as holes, whose space may still be allocated.
-    pub(super) fn begin_punch_of_holes(&mut self, unit: u32) -> Option<Punch> {
-        self.sparse.remove(&unit).then(|| Punch { unit, slots: self.holes(unit) })
+    pub(super) fn begin_punch_of_holes(&mut self, unit: u32, scope: Scope) -> Option<Punch> {
+        self.sparse.contains(&unit).then(|| {
+            self.set_sparse(unit, false);
+            Punch { unit, slots: scope.of(self.holes(unit)) }
+        })
     }
 
     /// The withdrawn slots are holes from now on, whether or not punching succeeded.
     pub(super) fn end_punch(&mut self, punch: &Punch) {
-        self.sparse.insert(punch.unit);
+        self.set_sparse(punch.unit, true);
+    }
+
+    /// Makes the holes of `unit` spare that are in no free run. The last process has most likely kept
+    /// them allocated.
+    pub(super) fn restore_fragments(&mut self, files: &Files, unit: u32) -> io::Result<()> {
+        if !self.sparse.contains(&unit) {
+            return Ok(());
+        }
+        let holes = self.holes(unit);
+        let (runs, fragments) = (whole_runs(holes), without(holes, whole_runs(holes)));
+        if fragments != EMPTY {
+            ranges(unit, without(FULL, runs)).try_for_each(|slots| files.allocate(slots))?;
+            self.add_allocated(unit, fragments);
+        }
+        Ok(())
     }
 
     /// The extent files that have holes.
@@ -287,36 +394,10 @@ impl Punch {
     }
 }
 
-fn count(bits: &Bitmap) -> u64 {
-    bits.iter().map(|word| u64::from(word.count_ones())).sum()
-}
-
-/// The lowest `limit` of the bits that are set.
-fn lowest(mut bits: Bitmap, limit: u64) -> Bitmap {
-    for _ in limit..count(&bits) {
-        if let Some(word) = bits.iter_mut().rfind(|word| **word != 0) {
-            *word &= !(1 << word.ilog2());
-        }
+fn set_member(units: &mut BTreeSet<u32>, unit: u32, is_member: bool) {
+    if is_member {
+        units.insert(unit);
+    } else {
+        units.remove(&unit);
     }
-    bits
-}
-
-/// The contiguous ranges of slots whose bits are set.
-fn ranges(unit: u32, bits: Bitmap) -> impl Iterator<Item = Range<Slot>> {
-    let is_set = move |index: &u64| bits[(index / 64) as usize] & (1 << (index % 64)) != 0;
-    let (base, mut end) = (u64::from(unit) * UNIT_SLOTS, 0);
-    std::iter::from_fn(move || {
-        let start = (end..UNIT_SLOTS).find(is_set)?;
-        end = (start..UNIT_SLOTS).find(|index| !is_set(index)).unwrap_or(UNIT_SLOTS);
-        Some(Slot(base + start)..Slot(base + end))
-    })
-}
-
-fn unit_of(slot: Slot) -> u32 {
-    u32::try_from(slot.0 / UNIT_SLOTS).expect("a unit has 32 bits")
-}
-
-fn place(slot: Slot) -> (usize, u32) {
-    let within = slot.0 % UNIT_SLOTS;
-    (usize::try_from(within / 64).expect("less than four"), (within % 64) as u32)
 }

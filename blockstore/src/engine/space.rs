@@ -13,6 +13,10 @@ use crate::{
 
 /// Below this multiple of the dirty limit in free space, the next commit may not fit.
 const LOW_SPACE_FACTOR: u64 = 64;
+/// The host's space is scarce below this fraction of the disk, or below this multiple of the dirty
+/// limit.
+const SCARCE_DIVISOR: u64 = 32;
+const SCARCE_FACTOR: u64 = 16;
 
 /// Registers this server among those of its cluster on the same file system.
 pub(super) fn join_sharers(world: &World, config: &EngineConfig) -> Option<Box<dyn Sharers>> {
@@ -66,6 +70,22 @@ impl EngineCore {
         if let Err(error) = self.ballast.adjust(&*self.world.disk, self.servers_on_disk()) {
             tracing::debug!(dir = ?self.config.dir, %error, "cannot resize the ballast");
         }
+    }
+
+    /// Whether the index, other servers or other programs may need the space of fragments.
+    pub(super) fn is_space_scarce(&self) -> bool {
+        !self.has_free_space(1)
+    }
+
+    /// Whether new runs may take space from the host. Punching fragments does not make that true.
+    pub(super) fn has_room_for_runs(&self) -> bool {
+        self.has_free_space(2)
+    }
+
+    fn has_free_space(&self, times_scarce: u64) -> bool {
+        let disk = self.world.disk.space(&self.config.dir).unwrap_or_default();
+        let scarce = (disk.total / SCARCE_DIVISOR).max(self.config.dirty_limit * SCARCE_FACTOR);
+        disk.free >= times_scarce * scarce
     }
 
     fn servers_on_disk(&self) -> u64 {

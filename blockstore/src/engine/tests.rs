@@ -14,6 +14,7 @@ use crate::{
     protocol::message::{Discard, Write, page_sums},
 };
 
+mod aged;
 mod bulk;
 mod chunks;
 mod concurrent;

@@ -37,6 +37,7 @@ fn occupied(dir: &Path) -> u64 {
 
 /// Makes the index of a server with `files` extent files, each of which has one free slot.
 fn nearly_full(host: &Arc<Host>, world: &World, dir: &Path, files: u32) -> Engine {
+    host.disk.set_space(world::disk::Space { total: 100 << 30, free: 1 << 30 });
     let engine = host.open(world, settings(dir)).unwrap();
     let mut batch = Batch::default();
     for unit in 0..files * files::FILE_UNITS {
@@ -85,6 +86,8 @@ fn failed_sync_on_eviction_fails_commit() {
 fn freed_space_returns_to_the_host() {
     on_runtime(|world, dir| {
         let host = Arc::new(Host::default());
+        let set_free = |free| host.disk.set_space(world::disk::Space { total: 4096 * MIB, free });
+        set_free(2048 * MIB);
         let engine = host.open(world, settings(dir)).unwrap();
         write_blocks(&engine, 0..1024);
         commit(&engine);
@@ -95,6 +98,9 @@ fn freed_space_returns_to_the_host() {
         commit(&engine);
         host.tick(&engine);
         assert_eq!(occupied(dir), 64, "the slots were in use during this interval");
+        host.tick(&engine);
+        assert_eq!(occupied(dir), 32, "the runs of 32 blocks");
+        set_free(500 * MIB);
         host.tick(&engine);
         assert_eq!(occupied(dir), 2 + 16, "32 blocks and the spare slots");
         write_blocks(&engine, 2000..2992);
