@@ -162,8 +162,6 @@ define! {
         "The free space of that file system.";
     RAFT_TERM: Gauge "plumeria_raft_term" {group}
         "The current term, which increases with every election.";
-    RAFT_RECENT_ELECTIONS: Gauge "plumeria_raft_recent_elections" {group}
-        "By how much the term has increased in the last 15 minutes.";
     RAFT_IS_LEADER: Gauge "plumeria_raft_is_leader" {group}
         "1 on the leader of the group, otherwise 0.";
     RAFT_COMMIT_INDEX: Gauge "plumeria_raft_commit_index" {group}

@@ -1,4 +1,4 @@
-//! How much some counts have grown recently, so that a single report can show a rate of faults.
+//! How much some counters have grown recently, so that a single report can show a rate of faults.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -6,21 +6,21 @@ use std::{
 };
 
 use crate::{
-    catalog::{self, Kind, Metric},
+    catalog::{self, Metric},
     snapshot::Snapshot,
 };
 
-/// Each count, the gauge of its growth, and the minutes that the gauge covers.
-const WATCHED: [(&Metric, &Metric, u64); 3] = [
+/// Each counter, the gauge of its growth, and the minutes that the gauge covers.
+const WATCHED: [(&Metric, &Metric, u64); 2] = [
     (&catalog::OPERATION_ERRORS, &catalog::RECENT_OPERATION_ERRORS, 60),
     (&catalog::S3_RESPONSES, &catalog::S3_RECENT_RESPONSES, 15),
-    (&catalog::RAFT_TERM, &catalog::RAFT_RECENT_ELECTIONS, 15),
 ];
 
 /// Follows the snapshots of one process.
 #[derive(Default)]
 pub struct Recent(BTreeMap<(&'static str, String), Series>);
 
+#[derive(Default)]
 struct Series {
     last: u64,
     /// The growth in each minute that had any.
@@ -40,11 +40,9 @@ impl Recent {
         for (count, gauge, minutes) in WATCHED {
             let values = snapshot.numbers(count).map(|(label, it)| (label.to_owned(), it as u64));
             for (label, value) in Vec::from_iter(values) {
-                // A counter starts at zero, also after a reconnect. A term outlives its process.
-                let start = if count.kind == Kind::Counter { 0 } else { value };
-                let series = (self.0.entry((count.name, label.clone())))
-                    .or_insert(Series { last: start, growth: VecDeque::new() });
-                let grown = value.checked_sub(series.last).unwrap_or(value - start);
+                let series = self.0.entry((count.name, label.clone())).or_default();
+                // A reconnect may reset a counter.
+                let grown = value.checked_sub(series.last).unwrap_or(value);
                 series.last = value;
                 series.growth.retain(|(at, _)| at + minutes > minute);
                 match series.growth.back_mut() {
@@ -63,16 +61,14 @@ mod tests {
 
     #[test]
     fn gauge_has_the_growth_within_its_minutes() {
-        let errors = [(0, 2, 2), (0, 3, 3), (30, 5, 5), (60, 5, 2), (61, 1, 3), (200, 1, 0)];
-        let terms = [(0, 70, 0), (1, 72, 2), (2, 9, 2), (15, 10, 3), (16, 10, 1), (30, 10, 0)];
-        for ((count, gauge, _), steps) in [(WATCHED[0], errors), (WATCHED[2], terms)] {
-            let mut recent = Recent::new();
-            for (minute, value, expected) in steps {
-                let mut snapshot = Snapshot::default();
-                snapshot.set_labeled(count, "a", value);
-                recent.add_gauges(&mut snapshot, Duration::from_secs(60 * minute));
-                assert_eq!(snapshot.number(gauge, "a"), Some(expected.into()), "{minute}");
-            }
+        let ((count, gauge, _), mut recent) = (WATCHED[0], Recent::new());
+        for (minute, value, expected) in
+            [(0, 2, 2), (0, 3, 3), (30, 5, 5), (60, 5, 2), (61, 1, 3), (200, 1, 0)]
+        {
+            let mut snapshot = Snapshot::default();
+            snapshot.set_labeled(count, "a", value);
+            recent.add_gauges(&mut snapshot, Duration::from_secs(60 * minute));
+            assert_eq!(snapshot.number(gauge, "a"), Some(expected.into()), "{minute}");
         }
     }
 }

@@ -16,7 +16,7 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
-use world::Time;
+use world::{Time, internal::notes::Topic};
 
 use self::announcer::Announcer;
 pub use self::announcer::Situation;
@@ -37,6 +37,11 @@ const MAX_NOTES: i64 = 30;
 /// first problem of each machine, so that one with many disks hides no other.
 const MAX_OPEN_OF_CODE: usize = 10;
 const MAX_DEBTS: usize = 500;
+/// Restarting five coordinators in turn needs no more elections than this within these seconds.
+const MAX_ELECTIONS: usize = 5;
+const ELECTION_PERIOD: i64 = 15 * 60;
+/// One failure makes all groups elect a leader within these seconds.
+const SAME_ELECTION: i64 = 3;
 
 /// What follows from the history up to some event. The JSON form is stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,6 +56,8 @@ pub struct Tracker {
     /// The problems that a message has announced, by their keys, each with its end until that is
     /// announced too.
     told: BTreeMap<String, Option<Event>>,
+    /// When the last elections were held, newest first.
+    elections: Vec<i64>,
 }
 
 impl Tracker {
@@ -58,6 +65,16 @@ impl Tracker {
     #[must_use]
     pub fn into_open(self) -> Vec<Event> {
         self.open.into_values().collect()
+    }
+
+    /// Whether the leaders keep changing. The history then leaves some elections out.
+    #[must_use]
+    pub fn has_frequent_elections(&self, now: i64) -> bool {
+        let debt = self.debt(Topic::Election.name(), now, NOTE_DEBT * MAX_NOTES);
+        self.elections
+            .get(MAX_ELECTIONS)
+            .is_some_and(|at| (0..ELECTION_PERIOD).contains(&now.saturating_sub(*at)))
+            || debt > NOTE_DEBT * (MAX_NOTES - 2)
     }
 
     /// Whether `event` may be the next one.
@@ -82,6 +99,11 @@ impl Tracker {
 
     /// Takes in the next event.
     pub fn apply(&mut self, event: &Event) {
+        let is_apart = |last: &i64| event.time.abs_diff(*last) >= SAME_ELECTION.unsigned_abs();
+        if event.kind == Topic::Election.name() && self.elections.first().is_none_or(is_apart) {
+            self.elections.insert(0, event.time);
+            self.elections.truncate(MAX_ELECTIONS + 1);
+        }
         if let Some(message) = &event.announcement {
             self.told.retain(|key, _| !message.closed.contains(key));
             let opened = message.opened.iter().filter(|key| self.open.contains_key(*key));

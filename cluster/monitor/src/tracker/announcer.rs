@@ -139,7 +139,9 @@ fn describe(
         headline = headline.replacen(&label, &format!("{label}{}; ", urgent.join("; ")), 1);
     }
     lines.extend((more > 0).then(|| format!("`plumeria events` shows {more} more.")));
-    lines.extend((!news.is_empty()).then(|| format!("users notice: {effect}")));
+    // The effect is that of the cluster's state, which a warning does not describe.
+    let has_effect = |(_, fault): &(_, &Fault)| fault.severity != "warning" || !urgent.is_empty();
+    lines.extend(news.iter().any(has_effect).then(|| format!("users notice: {effect}")));
     lines.extend(margin.map(|margin| format!("margin: {margin}")));
     (headline, lines)
 }

@@ -140,3 +140,24 @@ fn text_is_one_short_line_that_survives_storing() {
         assert_eq!(Event::decode(&event.encode()), Some(event));
     }
 }
+
+#[test]
+fn elections_are_frequent_from_six_in_a_quarter_of_an_hour() {
+    for (count, pause, later, is_frequent) in [
+        (5, 14, 0, false),
+        (6, 14, 0, true),
+        (6, 14, 900, false),
+        (6, 1, 0, false),
+        (6, 200, 0, false),
+        (300, 14, 0, true),
+        (300, 14, 1800, false),
+    ] {
+        let mut tracker = Tracker::default();
+        for time in (0..count).map(|it| it * pause) {
+            let election = Event { time, kind: "election".to_owned(), ..Event::default() };
+            tracker.admits(&election).then(|| tracker.apply(&election));
+        }
+        let now = (count - 1) * pause + later;
+        assert_eq!(tracker.has_frequent_elections(now), is_frequent, "{count} {pause} {later}");
+    }
+}

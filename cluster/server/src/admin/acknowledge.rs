@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use client::failure::{Failure, Outcome};
 use nodes::internal::EventRecord;
+use wire::auth::GrantKind;
 
 use super::observer::Observer;
 use crate::shell::quoted;
@@ -19,6 +20,12 @@ pub async fn acknowledge(
 ) -> Outcome<Vec<String>> {
     let seen = observer.observe(timeout).await;
     seen.contents?;
+    let may_change = |it: wire::tls::Credentials| {
+        [GrantKind::Admin, GrantKind::Coordinator].into_iter().any(|role| it.principal().has(role))
+    };
+    if !observer.credentials().is_none_or(may_change) {
+        return Err(Failure::usage("run this on a node with the role coordinator or admin"));
+    }
     let unknown = |subjects: Vec<String>| {
         let subjects: Vec<String> = subjects.iter().map(|it| quoted(it.as_ref())).collect();
         Failure::usage(match &subjects[..] {

@@ -14,6 +14,8 @@ const MAX_NAME_BYTES: usize = 500;
 #[serde(default)]
 pub(crate) struct FillingQuotas {
     quotas: Vec<Filling>,
+    /// The number of further ones.
+    unlisted: usize,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,35 +25,53 @@ struct Filling {
     directory: String,
     /// Each limit that is nearly reached, such as `10 GiB`.
     limits: Vec<String>,
+    /// When it was first listed, in seconds since 1970. An earlier receipt does not hold for it.
+    since: i64,
 }
 
 impl FillingQuotas {
     /// The record after a reading of all volumes. An unreadable volume keeps its entries, and those
     /// that are listed keep their places.
-    pub(crate) fn after(&self, volumes: &[(String, Option<Vec<QuotaUsage>>)]) -> Self {
+    pub(crate) fn after(&self, volumes: &[(String, Option<Vec<QuotaUsage>>)], now: i64) -> Self {
         let mut quotas = Vec::new();
         for (volume, read) in volumes {
             let listed = self.quotas.iter().filter(|it| it.volume == *volume && read.is_none());
             quotas.extend(listed.cloned());
             quotas.extend(read.iter().flatten().filter_map(|it| Filling::of(volume, it)));
         }
-        let place = |new: &Filling| self.quotas.iter().position(|it| it.directory == new.directory);
-        quotas.sort_by_key(|it| place(it).unwrap_or(usize::MAX));
+        for new in &mut quotas {
+            let old = self.quotas.iter().find(|it| it.directory == new.directory);
+            new.since = old.map_or(now, |it| it.since);
+        }
+        quotas.sort_by_key(|it| it.since);
+        let unlisted = quotas.len().saturating_sub(MAX_QUOTAS);
         quotas.truncate(MAX_QUOTAS);
-        Self { quotas }
+        Self { quotas, unlisted }
     }
 
     pub(crate) fn warnings(&self) -> Vec<Warning> {
-        let warning = |Filling { directory, limits, .. }: &Filling| {
+        let warning = |subject: &str, summary| {
+            let remedy = "delete files there, or raise the limit with `plumeria quota set`";
+            Warning::new("quota_filling", subject, summary, remedy.to_owned())
+        };
+        let listed = self.quotas.iter().map(|Filling { directory, limits, since, .. }| {
             let limits = limits.join(" and ");
             let summary = format!(
                 "{directory} has used more than {FILLING_PERCENT}% of its quota of {limits}"
             );
-            let remedy = "delete files there, or raise the limit with `plumeria quota set`";
-            Warning::new("quota_filling", &format!("quota {directory}"), summary, remedy.to_owned())
-                .until_acknowledged(limits)
-        };
-        self.quotas.iter().map(warning).collect()
+            // The subject must survive being printed in a command.
+            let name =
+                directory.replace(|it: char| !it.is_alphanumeric() && !"/:._- ".contains(it), "?");
+            warning(&format!("quota {name}"), summary)
+                .until_acknowledged(format_args!("{limits} {since}"))
+        });
+        let rest = (self.unlisted > 0).then(|| {
+            let count = monitor::format::count(self.unlisted as u64, "further quota");
+            let summary =
+                format!("more than {FILLING_PERCENT}% is used of {count}; see `plumeria quota ls`");
+            warning("further quotas", summary).until_acknowledged(self.unlisted)
+        });
+        listed.chain(rest).collect()
     }
 }
 
@@ -70,6 +90,7 @@ impl Filling {
             volume: volume.to_owned(),
             directory: directory.to_owned(),
             limits,
+            since: 0,
         })
     }
 }
@@ -90,14 +111,17 @@ mod tests {
     fn quota_leaves_the_record_only_when_it_is_seen_below_the_mark() {
         let mut record = FillingQuotas::default();
         let many = (0..30).map(|it| quota(&format!("/{it}"), 99, 0));
-        for (read, expected) in [
-            (Some(vec![quota("/a", 90, 90), quota("/b", 91, 0), quota("/c", 0, 91)]), ("/b", 2)),
-            (None, ("/b", 2)),
-            (Some(many.chain([quota("/b", 0, 0), quota("/c", 0, 91)]).collect()), ("/c", 20)),
+        let first = vec![quota("/a", 90, 90), quota("/b", 91, 0), quota("/c", 0, 91)];
+        for (now, read, expected) in [
+            (1, Some(first.clone()), ("/b", 1, 2)),
+            (2, None, ("/b", 1, 2)),
+            (3, Some(many.chain([quota("/b", 0, 0), quota("/c", 0, 91)]).collect()), ("/c", 1, 21)),
+            (4, Some(first[..2].to_vec()), ("/b", 4, 1)),
         ] {
-            record = record.after(&[("main".to_owned(), read)]);
-            assert_eq!((&*record.quotas[0].directory, record.warnings().len()), expected);
+            record = record.after(&[("main".to_owned(), read)], now);
+            let Filling { directory, since, .. } = &record.quotas[0];
+            assert_eq!((&**directory, *since, record.warnings().len()), expected);
         }
-        assert_eq!(record.after(&[]), FillingQuotas::default());
+        assert_eq!(record.after(&[], 5), FillingQuotas::default());
     }
 }

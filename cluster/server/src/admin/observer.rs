@@ -102,6 +102,7 @@ pub struct Contents {
     backups: Vec<backups::Record>,
     pub(crate) notified: Option<Notified>,
     quotas: FillingQuotas,
+    has_frequent_elections: bool,
     /// The beginnings of the recorded problems that have not ended.
     open: Vec<Event>,
     receipts: Vec<String>,
@@ -196,6 +197,10 @@ impl Observer {
         &self.client
     }
 
+    pub(super) fn credentials(&self) -> Option<wire::tls::Credentials> {
+        wire::tls::credentials(&self.world)
+    }
+
     fn handles(&self) -> &(Remote, Access, Peers) {
         let remote = || Remote::with_tls_enabled(&self.world, &self.client, wire::Role::Tool, 0);
         self.handles.get_or_init(|| self.connect(remote()))
@@ -275,7 +280,7 @@ impl Observer {
         let has_records = contents.view.is_some() && !contents.lacks_records;
         conditions.warnings = [
             warnings::all(&answers, sessions, conditions),
-            rates::warnings(&answers, sessions),
+            rates::warnings(contents),
             contents.quotas.warnings(),
             Vec::from_iter(contents.notified.as_ref().and_then(|it| it.warning(cluster))),
             Vec::from_iter(downtime::warning(&answers, now)),
@@ -356,6 +361,7 @@ impl Observer {
             ring.record::<Tracker>(EventRecord::Problems),
             ring.record(EventRecord::Acknowledged),
         );
+        let tracker = if_permitted(tracker)?.unwrap_or_default();
         let lacks_records = lacks_nodes || backups.is_err();
         Ok(Contents {
             servers: servers.into_iter().map(ServerRow).collect(),
@@ -371,7 +377,8 @@ impl Observer {
             backups: unless_unreachable(backups)?,
             notified: if_permitted(notified)?,
             quotas: if_permitted(quotas)?.unwrap_or_default(),
-            open: if_permitted(tracker)?.map(Tracker::into_open).unwrap_or_default(),
+            has_frequent_elections: tracker.has_frequent_elections(now),
+            open: tracker.into_open(),
             receipts: if_permitted(receipts)?.unwrap_or_default(),
             lacks_records,
         })

@@ -152,8 +152,9 @@ impl Recorder {
         };
         for (_, (last, earlier)) in self.left_out.extract_if(.., has_room) {
             let time = client::format_time(last.time);
-            let summary =
-                format!("{} (at {time}; {earlier} more of this kind were left out)", last.summary);
+            let more =
+                (earlier > 0).then(|| format!("; {earlier} more of this kind were left out"));
+            let summary = format!("{} (at {time}{})", last.summary, more.unwrap_or_default());
             self.queue.push_back(Event { time: now, summary, ..last });
         }
     }

@@ -49,7 +49,7 @@ impl QuotaWatch {
         let stored = async {
             let old: FillingQuotas =
                 self.ring.record(EventRecord::Quotas).await?.unwrap_or_default();
-            let new = old.after(&volumes);
+            let new = old.after(&volumes, self.world.clock.wall().seconds);
             if new == old {
                 return Ok(());
             }
