@@ -48,6 +48,7 @@ mod handles;
 mod index;
 pub(crate) mod journal;
 mod marks;
+mod pace;
 mod probe;
 mod queue;
 mod read;
@@ -137,10 +138,10 @@ impl State {
 
     /// Whether changes are committed without a request. Large writes gain nothing from waiting, so
     /// they start early and the disk works while the next ones arrive.
-    fn needs_background_commit(&self, config: &EngineConfig) -> bool {
+    fn needs_background_commit(&self, core: &EngineCore) -> bool {
         let Layer { bytes, blocks, .. } = &self.current;
         let is_bulk = *bytes > blocks.len() as u64 * (crate::disk::BLOCK / 2);
-        *bytes > if is_bulk { config.dirty_limit / 8 } else { config.dirty_limit }
+        *bytes > if is_bulk { core.batch_bytes() } else { core.config.dirty_limit }
     }
 
     /// Bytes that are not durable yet.
@@ -187,6 +188,7 @@ struct EngineCore {
     journal_syncs: Histogram,
     /// Until then, checkpoints sync in small steps, because small syncs wait for the same device.
     contended_until: Mutex<Time>,
+    pace: pace::Pace,
     /// The time to sync the extent files at each checkpoint.
     extent_syncs: Histogram,
     /// Declared last, so that the directory is unlocked only after the index is closed.
@@ -290,6 +292,7 @@ impl Engine {
             dirty: watch::channel(0).0,
             journal_syncs: Histogram::default(),
             contended_until: Mutex::default(),
+            pace: pace::Pace::default(),
             extent_syncs: Histogram::default(),
         });
         let mut checkpointer = Checkpointer::new(Arc::clone(&core));
@@ -372,6 +375,10 @@ impl EngineCore {
         )
     }
 
+    fn batch_bytes(&self) -> u64 {
+        self.pace.batch_bytes().clamp(self.config.dirty_limit / 8, self.config.dirty_limit / 2)
+    }
+
     /// Changes the current layer. Returns whether a background commit is due.
     fn change(&self, change: impl FnOnce(&mut Layer)) -> Result<bool, StoreError> {
         let mut state = self.state.lock();
@@ -379,7 +386,7 @@ impl EngineCore {
         change(&mut state.current);
         self.publish_dirty(&state);
         // The end of a checkpoint wakes the committer anyway.
-        Ok(state.needs_background_commit(&self.config) && state.checkpoint.is_none())
+        Ok(state.needs_background_commit(self) && state.checkpoint.is_none())
     }
 
     /// Requires the state lock: a stale value published last would block writers.
@@ -506,6 +513,14 @@ impl Store for Engine {
 
     fn chunk_index(&self) -> Option<&dyn ChunkIndex> {
         Some(&*self.core)
+    }
+
+    fn batch_bytes(&self) -> u64 {
+        self.core.batch_bytes()
+    }
+
+    fn disk_work(&self) -> Duration {
+        self.core.files.work()
     }
 
     fn note_journal_sync(&self) {

@@ -228,6 +228,19 @@ pub trait Store: Send + Sync {
         None
     }
 
+    /// How many bytes of large changes one commit should have. No part of the API.
+    #[doc(hidden)]
+    fn batch_bytes(&self) -> u64 {
+        1 << 20
+    }
+
+    /// The time that a sound hard disk would have needed for all reads and writes so far. No part of the
+    /// API.
+    #[doc(hidden)]
+    fn disk_work(&self) -> std::time::Duration {
+        std::time::Duration::ZERO
+    }
+
     /// Notes that a program waits for a sync of a journal replica on this disk. No part of the API.
     #[doc(hidden)]
     fn note_journal_sync(&self) {}

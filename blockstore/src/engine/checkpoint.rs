@@ -35,9 +35,6 @@ use crate::{
 
 /// Limit on the pages of one write call: 4 MiB.
 const MAX_WRITE_PAGES: usize = 1024;
-/// While small syncs contend for the device, a checkpoint syncs after this many pages. Any sync waits
-/// for all that the device has cached.
-const STEP_PAGES: usize = 256;
 
 /// Runs checkpoints, one at a time.
 pub(super) struct Checkpointer {
@@ -254,6 +251,9 @@ impl Checkpointer {
 
     /// Makes the checkpoint durable, and then visible to readers.
     fn finish(&self, mut writes: CheckpointWrites<'_>) -> Result<(), StoreError> {
+        writes.flush()?;
+        let (clock, is_timed) = (&self.core.world.clock, writes.writer.has_written_through());
+        let began = clock.now();
         writes.sync()?;
         self.core.files.uncache(&writes.installed).map_err(|error| disk_error(&error))?;
         for (unit, bits) in self.core.slots.lock().rows() {
@@ -263,6 +263,9 @@ impl Checkpointer {
         let writer = self.core.chunk_rows.add(index, &writes.chunks, &mut writes.batch)?;
         index.write(writes.batch)?;
         drop(writer);
+        if is_timed {
+            self.core.pace.record(clock.now().since(began));
+        }
         let mut slots = self.core.slots.lock();
         self.core.with_slots_locked(|state| {
             slots.release();
@@ -395,7 +398,8 @@ impl<'a> CheckpointWrites<'a> {
 
     /// Buffers pages of one slot, so that adjacent pages are written with one call.
     fn put(&mut self, (slot, page): (Slot, usize), bytes: Bytes) -> Result<(), StoreError> {
-        if self.step_pages >= STEP_PAGES {
+        // Any sync waits for all that the device has cached, so small ones need short steps.
+        if self.step_pages as u64 * PAGE >= self.core.pace.step_bytes() {
             self.step_pages = 0;
             if self.core.world.clock.now() < *self.core.contended_until.lock() {
                 self.sync()?;

@@ -15,6 +15,7 @@ use super::{
     disk_error, index,
     journal::Journal,
     marks::{Log, Mark},
+    pace::MAX_BATCH_BYTES,
     queue::{CommitRequest, Work},
     reclaim::Reclaimer,
 };
@@ -31,8 +32,6 @@ use crate::{
 
 /// At this multiple of [`super::EngineConfig::noted`], even a busy engine runs a checkpoint.
 const FORCED_CHECKPOINT_FACTOR: u64 = 4;
-/// Size of one background commit. Small batches keep the latency of concurrent flushes low.
-const BACKGROUND_COMMIT_BYTES: u64 = 16 << 20;
 /// Unflushed changes are committed after this many consecutive idle ticks.
 const IDLE_TICKS_PER_COMMIT: u32 = 100;
 /// The consecutive idle ticks between two offers to free the pooled buffers.
@@ -152,8 +151,8 @@ impl Committer {
         } else if !self.requests.is_empty() {
             let scope = scope_of(&self.requests);
             self.begin_checkpoint(|layer| layer.freeze(&scope))
-        } else if self.core.state.lock().needs_background_commit(config) {
-            self.begin_checkpoint(|layer| layer.freeze_some(BACKGROUND_COMMIT_BYTES))
+        } else if self.core.state.lock().needs_background_commit(&self.core) {
+            self.begin_checkpoint(|layer| layer.freeze_some(MAX_BATCH_BYTES))
         } else if self.journal.is_long()
             || self.journaled_pages() > config.noted * FORCED_CHECKPOINT_FACTOR
         {
@@ -283,7 +282,7 @@ impl Committer {
         if !self.requests.is_empty() || self.core.state.lock().checkpoint.is_some() {
             Ok(())
         } else if self.idle.is_multiple_of(IDLE_TICKS_PER_COMMIT) {
-            self.begin_checkpoint(|layer| layer.freeze_some(BACKGROUND_COMMIT_BYTES))
+            self.begin_checkpoint(|layer| layer.freeze_some(MAX_BATCH_BYTES))
         } else if self.journaled_pages() > self.core.config.noted {
             self.begin_checkpoint(|_| Layer::default())
         } else {

@@ -15,8 +15,8 @@ pub struct EngineConfig {
     pub server: ServerId,
     /// The format versions that the engine reads. The newest one is written.
     pub versions: wire::Versions,
-    /// Uncommitted bytes above which background commits start; an eighth of it for large writes.
-    /// Writers wait at three times this value.
+    /// Uncommitted bytes above which background commits start; for large writes from an eighth
+    /// to half of it, by the speed of the disk. Writers wait at three times this value.
     pub dirty_limit: u64,
     /// Journaled pages above which an idle engine runs a checkpoint.
     pub noted: u64,

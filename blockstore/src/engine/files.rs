@@ -6,6 +6,7 @@ use std::{
     ops::Range,
     path::{Path, PathBuf},
     sync::atomic::{AtomicU64, Ordering::Relaxed},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -34,6 +35,10 @@ const DIRECT_READ_BYTES: usize = 4 * BLOCK as usize;
 /// The most such reads that are remembered. A prime spreads slots that are a power of two apart.
 const REMEMBERED_READS: u64 = 65_521;
 
+/// What a sound hard disk needs for a seek, and the bytes that it moves in a microsecond.
+const SEEK_MICROSECONDS: u64 = 8000;
+const BYTES_PER_MICROSECOND: u64 = 100;
+
 /// The attempts of a read in [`ReadMode::Polling`]. Each takes one or two microseconds.
 const POLLING_ATTEMPTS: u32 = 24;
 
@@ -58,6 +63,8 @@ pub(crate) struct Files {
     /// A hash table of the first slots of direct reads, each plus one. Data that is read again goes
     /// through the page cache.
     direct_reads: Box<[AtomicU64]>,
+    /// See [`Self::work`], in microseconds.
+    work: AtomicU64,
 }
 
 impl Files {
@@ -76,7 +83,17 @@ impl Files {
             handles,
             seen: Mutex::default(),
             direct_reads,
+            work: AtomicU64::new(0),
         })
+    }
+
+    /// See [`crate::store::Store::disk_work`].
+    pub(super) fn work(&self) -> Duration {
+        Duration::from_micros(self.work.load(Relaxed))
+    }
+
+    fn count_work(&self, bytes: u64) {
+        self.work.fetch_add(SEEK_MICROSECONDS + bytes / BYTES_PER_MICROSECOND, Relaxed);
     }
 
     fn path(&self, number: u64) -> PathBuf {
@@ -137,6 +154,9 @@ impl Files {
         let is_direct = buffer.len() >= DIRECT_READ_BYTES
             && remembered.load(Relaxed) != slot.0 + 1
             && file.is_uncached(offset, buffer.len() as u64);
+        if mode == ReadMode::Disk {
+            self.count_work(buffer.len() as u64);
+        }
         match mode {
             ReadMode::Disk if is_direct => {
                 remembered.store(slot.0 + 1, Relaxed);
@@ -200,11 +220,14 @@ fn offset_of(slot: Slot) -> u64 {
 pub(super) struct Writer<'a> {
     files: &'a Files,
     unsynced: BTreeMap<u64, Handle<'a>>,
+    /// The bytes since the last sync that went to the page cache, and to the device.
+    cached_bytes: u64,
+    direct_bytes: u64,
 }
 
 impl<'a> Writer<'a> {
     pub(super) fn new(files: &'a Files) -> Self {
-        Self { files, unsynced: BTreeMap::new() }
+        Self { files, unsynced: BTreeMap::new(), cached_bytes: 0, direct_bytes: 0 }
     }
 
     /// Writes at offset `within` of a slot. The data may extend into the following slots of the
@@ -221,9 +244,12 @@ impl<'a> Writer<'a> {
         let parts: Vec<&[u8]> = pages.iter().map(|page| &page[..]).collect();
         let offset = offset_of(slot) + within;
         let length = parts.iter().map(|part| part.len() as u64).sum();
+        self.files.count_work(length);
         if length >= DIRECT_WRITE_BYTES {
+            self.direct_bytes += length;
             return file.write_direct_at(&parts, offset);
         }
+        self.cached_bytes += length;
         file.write_all_at(&concatenate(&parts), offset)?;
         if length >= EARLY_WRITEBACK_BYTES {
             file.begin_sync(offset, length);
@@ -231,8 +257,14 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
+    /// Whether the next sync has little data to write, so that its time is that of the sync itself.
+    pub(super) const fn has_written_through(&self) -> bool {
+        self.direct_bytes > 0 && self.cached_bytes < DIRECT_WRITE_BYTES
+    }
+
     /// Makes all writes so far durable.
     pub(super) fn sync(&mut self) -> io::Result<()> {
+        (self.cached_bytes, self.direct_bytes) = (0, 0);
         let unsynced = std::mem::take(&mut self.unsynced);
         if bug::is_enabled(Bug::ExtentsUnsynced) {
             return Ok(());

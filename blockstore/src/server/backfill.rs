@@ -40,8 +40,7 @@ use crate::{
 
 /// Limit on concurrent backfills per head. With two, one compares lists while the other writes.
 const MAX_CONCURRENT_BACKFILLS: usize = 2;
-/// Limit on windows in flight per head. A joiner commits each window, which delays client syncs on
-/// its disk: more windows barely speed up the backfill, but slow clients down considerably.
+/// Limit on windows in flight per head. The joiner paces them to its disk.
 const MAX_WINDOWS: usize = 4;
 /// Bytes read for a joiner at a time.
 const WINDOW_BYTES: usize = 1 << 20;

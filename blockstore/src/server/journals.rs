@@ -160,7 +160,7 @@ impl Journals {
                 .world
                 .spawn("block-journal-repair", Arc::clone(self).fill_gap(id, from, peers));
         }
-        self.sync_latency.measure(&self.context.world, bytes, self.sync(files, number)).await?;
+        self.sync_latency.measure(&self.context, bytes, self.sync(files, number)).await?;
         Ok(ServerReply::DONE)
     }
 

@@ -1,6 +1,7 @@
 //! This server's side of the requests that go to each member of a chain: flushes, and the head's
 //! requests during a resync, a backfill or a repair.
 
+mod joining;
 mod listing;
 
 use std::sync::Arc;
@@ -26,6 +27,7 @@ pub(super) struct LocalMember {
     space: Arc<SpaceAdmission>,
     /// Limit on the blocks in one page of a block list.
     page: usize,
+    batches: joining::Batches,
 }
 
 impl LocalMember {
@@ -40,6 +42,7 @@ impl LocalMember {
             stamps: Arc::clone(stamps),
             space: Arc::clone(space),
             page,
+            batches: joining::Batches::default(),
         })
     }
 
@@ -153,14 +156,8 @@ impl LocalMember {
         };
         installed.map_err(|error| self.context.refuse(&error))?;
         if phase == Phase::Joining {
-            // Committing each block paces the backfill to the disk. A backlog would delay the
-            // clients of other chains with large commits, and those of this chain during the final
-            // resync.
-            self.context
-                .store
-                .commit(vec![replica.hashes])
-                .await
-                .map_err(|error| self.context.refuse(&error))?;
+            let paced = self.batches.add(&*self.context.store, replica.hashes).await;
+            paced.map_err(|error| self.context.refuse(&error))?;
         }
         Ok(ServerReply::Done { chain })
     }

@@ -209,7 +209,7 @@ impl Replication {
     async fn commit(&self, mutation: &Mutation) -> Result<(), StoreError> {
         let Some(hash) = mutation.durable_chunk() else { return Ok(()) };
         let commit = self.context.store.commit(vec![HashRange { first: hash, last: hash }]);
-        self.sync_latency.measure(&self.context.world, codec::body_len(mutation), commit).await
+        self.sync_latency.measure(&self.context, codec::body_len(mutation), commit).await
     }
 
     /// Retries until all successors have the mutation. Returns `false` if the chain changed or the

@@ -7,7 +7,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use world::{Time, World};
+use world::Time;
 
 use super::context::Context;
 use crate::bug::InternalBug;
@@ -43,18 +43,19 @@ impl Drop for InFlight<'_> {
 }
 
 impl SyncLatency {
-    /// Awaits a sync of `bytes`, and records its duration if the sync is small.
+    /// Awaits a sync of `bytes`, and records its duration if the sync is small. The time of the other
+    /// work that the disk does meanwhile does not count: a busy hard disk is not a faulty one.
     pub(super) async fn measure<T>(
         &self,
-        world: &World,
+        Context { world, store, .. }: &Context,
         bytes: usize,
         sync: impl Future<Output = T>,
     ) -> T {
-        let started = world.clock.now();
+        let (started, work) = (world.clock.now(), store.disk_work());
         let in_flight = (bytes <= MAX_TIMED_BYTES).then(|| self.begin(started));
         let result = sync.await;
         if in_flight.is_some() {
-            self.record(started, world.clock.now());
+            self.record(started + store.disk_work().saturating_sub(work), world.clock.now());
         }
         result
     }
@@ -106,5 +107,29 @@ impl SyncLatency {
         let mut durations: Vec<Duration> = recent.map(|(_, took)| *took).collect();
         durations.sort_unstable();
         durations.get(durations.len() / 2).copied().unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use world::internal::testing::{sleep, test_world, virtual_time};
+
+    use super::*;
+    use crate::{ids::ServerId, testing::MemStore};
+
+    #[virtual_time]
+    #[test]
+    async fn wait_behind_other_work_is_not_slowness() {
+        for (work, latency) in [(0, 300), (250, 50), (900, 0)] {
+            let store = Arc::new(MemStore::new(1));
+            let context = Context::new(&test_world(), ServerId(1), store.clone());
+            let (syncs, millis) = (SyncLatency::default(), Duration::from_millis);
+            let sync = async {
+                store.add_disk_work(millis(work));
+                sleep(millis(300)).await;
+            };
+            syncs.measure(&context, 4096, sync).await;
+            assert_eq!(syncs.current(context.world.clock.now()).as_millis(), latency);
+        }
     }
 }

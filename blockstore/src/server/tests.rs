@@ -437,7 +437,7 @@ async fn dropped_blocks_match_no_real_version() {
 
 #[virtual_time]
 #[test]
-async fn joiner_commits_before_replying() {
+async fn joiner_commits_each_batch() {
     let cluster = Cluster::start().await;
     cluster.write(1, 0, &pattern(PAGE, 1), true).await;
     let (config, id) = (cluster.chain_config(0), cluster.member(2, 0));
@@ -454,8 +454,11 @@ async fn joiner_commits_before_replying() {
     let deadline = tail.core.context.world.clock.now() + Duration::from_secs(10);
     let (content, before) = (store.fetch(block).unwrap(), store.commits());
     let install = Request::Install { group: config.group, chain: config.version, block, content };
-    assert_eq!(tail.call(install, deadline).await, Ok(Reply::Done { chain: config.version }));
-    assert_eq!((store.usage().dirty, store.commits()), (0, before + 1));
+    for _ in 0..3 * store.batch_bytes() / crate::BLOCK {
+        let reply = tail.call(install.clone(), deadline).await;
+        assert_eq!(reply, Ok(Reply::Done { chain: config.version }));
+    }
+    assert_eq!((store.usage().dirty, store.commits()), (0, before + 3));
 }
 
 #[virtual_time]

@@ -38,6 +38,7 @@ struct State {
     stopped: bool,
     map_stamp: Option<Vec<u8>>,
     read_gate: Option<Arc<Barrier>>,
+    disk_work: std::time::Duration,
 }
 
 /// A [`Store`] in memory. Clones share the data.
@@ -108,6 +109,11 @@ impl MemStore {
             gate.wait();
             gate.wait();
         }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn add_disk_work(&self, time: std::time::Duration) {
+        self.state.lock().disk_work += time;
     }
 
     /// The number of commits so far.
@@ -315,6 +321,10 @@ impl Store for MemStore {
         };
         let space = state.capacity.map_or(Space { total: 1 << 40, free: 1 << 40 }, limited);
         Usage { space, slots, dirty: state.dirty.bytes }
+    }
+
+    fn disk_work(&self) -> std::time::Duration {
+        self.state.lock().disk_work
     }
 
     fn was_clean(&self) -> bool {

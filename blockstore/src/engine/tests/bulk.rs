@@ -78,3 +78,22 @@ fn checkpoint_syncs_in_steps_only_beside_small_syncs() {
         assert_eq!(syncs_for_three_mib(1), 3);
     });
 }
+
+#[test]
+fn batches_follow_the_time_of_a_sync() {
+    for (sync_millis, syncs) in [(1, 16), (30, 5)] {
+        on_runtime(|world, dir| {
+            let (host, engine) = filled(world, dir);
+            host.extents.sync_millis.store(sync_millis, SeqCst);
+            let bytes = pattern(MIB, 2);
+            let stream = |mib: std::ops::Range<u64>| {
+                mib.for_each(|mib| write(&engine, CHUNK + mib * MIB, &bytes, 2));
+                host.extents.syncs.swap(0, SeqCst)
+            };
+            stream(0..100);
+            commit(&engine);
+            stream(0..0);
+            assert_eq!(stream(100..184), syncs);
+        });
+    }
+}

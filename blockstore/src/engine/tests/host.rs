@@ -29,10 +29,17 @@ impl Default for Host {
         let extents = Arc::new(ExtentFiles::default());
         let observer = Arc::clone(&extents);
         let disk = FaultyDisk::on(&World::real().disk);
-        disk.intercept(move |call| observer.observe(call));
+        let clock = FakeClock::manual(Time::ZERO);
+        let busy = Arc::clone(&clock);
+        disk.intercept(move |call| {
+            if call.operation == Operation::Sync {
+                busy.advance(Duration::from_millis(observer.sync_millis.load(SeqCst)));
+            }
+            observer.observe(call)
+        });
         disk.set_descriptor_limit(DESCRIPTOR_LIMIT);
         disk.skip_syncs();
-        Self { clock: FakeClock::manual(Time::ZERO), disk, extents }
+        Self { clock, disk, extents }
     }
 }
 
@@ -66,6 +73,9 @@ pub(super) struct ExtentFiles {
     pub(super) closed_unsynced: AtomicBool,
     pub(super) punches: AtomicU64,
     pub(super) reads: AtomicU64,
+    pub(super) syncs: AtomicU64,
+    /// How long each sync takes.
+    pub(super) sync_millis: AtomicU64,
     /// The bytes written past the page cache.
     pub(super) direct_bytes: AtomicU64,
     /// Reads that include this offset fail.
@@ -102,6 +112,7 @@ impl ExtentFiles {
                 self.direct_bytes.fetch_add(call.range.end - call.range.start, SeqCst);
             }
             Operation::Sync => {
+                self.syncs.fetch_add(1, SeqCst);
                 self.unsynced.lock().remove(&call.handle);
                 if self.fail_sync.swap(false, SeqCst) {
                     return Err(io::Error::other("a failed sync"));
