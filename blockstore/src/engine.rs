@@ -44,6 +44,7 @@ mod dir;
 mod discards;
 mod files;
 mod foreign;
+pub(crate) mod halves;
 mod handles;
 mod index;
 pub(crate) mod journal;
@@ -178,6 +179,7 @@ struct EngineCore {
     slots: Mutex<Slots>,
     /// The block servers of this cluster on the same file system, where that can be detected.
     sharers: Option<Box<dyn Sharers>>,
+    fast_sharers: Option<Box<dyn Sharers>>,
     /// Held shared while slots are read, and exclusively before they are overwritten or reused.
     gate: RwLock<()>,
     state: Mutex<State>,
@@ -220,7 +222,7 @@ impl Engine {
                 options.index_cache.unwrap_or_else(|| rocks::default_cache_bytes(disk_bytes));
             Ok(Arc::new(rocks::Rocks::open(&world.disk, path, cache)?) as Arc<dyn Index>)
         };
-        Self::with_index(world, config, rocks, CommitterMode::Thread)
+        Self::with_options(world, config, options, rocks, CommitterMode::Thread)
     }
 
     /// Like `open`, with the index that `open_index` opens or creates at the given path.
@@ -233,11 +235,24 @@ impl Engine {
         open_index: impl FnOnce(&Path) -> Result<Arc<dyn Index>, StoreError>,
         mode: CommitterMode,
     ) -> Result<Self, StoreError> {
+        Self::with_options(world, config, &EngineOptions::default(), open_index, mode)
+    }
+
+    /// As [`Self::with_index`]. No part of the API.
+    #[doc(hidden)]
+    pub fn with_options(
+        world: &World,
+        config: EngineConfig,
+        options: &EngineOptions,
+        open_index: impl FnOnce(&Path) -> Result<Arc<dyn Index>, StoreError>,
+        mode: CommitterMode,
+    ) -> Result<Self, StoreError> {
         let world = &world.with_private_files();
-        let dir = dir::Dir::open(world, &config)?;
-        let index = open_index(&config.dir.join("index"))?;
+        let mut dir = dir::Dir::open(world, &config, options.fast_half.as_deref())?;
+        let index_dir = dir.index_dir().to_owned();
+        let index = open_index(&index_dir.join("index"))?;
         // RocksDB creates its directory with the default mode.
-        dir::make_private(world, &config.dir)?;
+        dir::make_private(world, &index_dir)?;
         let unusable = |error: std::io::Error| {
             StoreError::Unusable(format!("cannot use {}: {error}", config.dir.display()))
         };
@@ -254,14 +269,16 @@ impl Engine {
             slots.assume_no_holes();
         }
         let generation = index::generation(&*index)?;
-        let (journal, recovered) =
-            Journal::open(world, &config.dir, generation, dir.was_clean).map_err(unusable)?;
+        let (journal, recovered) = Journal::open(world, &index_dir, generation, dir.was_clean)
+            .map_err(|error| dir::unusable(&index_dir, &error))?;
         let end = Mark { generation: journal.generation().number, record: journal.records() };
         let reached = [(Log::Journal, end), (Log::Index, Mark::start_of(generation.number))];
-        let marks = Marks::open(world, &dir, config.server, reached)?;
+        let marks = Marks::open(world, &mut dir, config.server, reached)?;
         let older = Arc::new(recovered.older);
         let newer = Arc::new(recovered.newer);
-        world.disk.sync_dir(&config.dir).map_err(unusable)?;
+        for half in dir.fast_half().into_iter().chain([&*config.dir]) {
+            world.disk.sync_dir(half).map_err(|error| dir::unusable(half, &error))?;
+        }
         dir.clear_clean_marker(world)?;
         let state = State {
             current: Layer::default(),
@@ -277,8 +294,11 @@ impl Engine {
         };
         let core = Arc::new(EngineCore {
             world: world.clone(),
-            sharers: space::join_sharers(world, &config),
-            ballast: Ballast::new(&config.dir),
+            sharers: space::join_sharers(world, &config, &config.dir),
+            fast_sharers: dir
+                .fast_half()
+                .and_then(|half| space::join_sharers(world, &config, half)),
+            ballast: Ballast::new(&index_dir),
             chunk_rows: chunk_rows::ChunkRows::load(&*index)?,
             config,
             dir,
@@ -318,6 +338,21 @@ impl Engine {
     pub fn collect_metrics(&self, into: &mut Snapshot) {
         into.set_histogram(&catalog::DISK_SYNC_DURATION, "journal", &self.core.journal_syncs);
         into.set_histogram(&catalog::DISK_SYNC_DURATION, "extents", &self.core.extent_syncs);
+        if let Some(half) = self.fast_half() {
+            let space = self.core.world.disk.space(half).unwrap_or_default();
+            into.set_labeled(&catalog::FAST_DISK_SIZE, &half.to_string_lossy(), space.total);
+            into.set_labeled(&catalog::FAST_DISK_FREE, &half.to_string_lossy(), space.free);
+        }
+        if let Some(half) = &self.core.dir.outdated_half {
+            into.set_labeled(&catalog::DISK_OUTDATED, &half.to_string_lossy(), 1);
+        }
+    }
+
+    /// Where the index and the journals are, if not in the data directory. No part of the API.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn fast_half(&self) -> Option<&Path> {
+        self.core.dir.fast_half()
     }
 
     /// Schedules a step of a committer that has no thread.
@@ -524,13 +559,13 @@ impl Store for Engine {
     }
 
     fn note_journal_sync(&self) {
-        if self.core.state.lock().checkpoint.is_some() {
+        if self.fast_half().is_none() && self.core.state.lock().checkpoint.is_some() {
             *self.core.contended_until.lock() = self.core.world.clock.now() + CONTENTION_PERIOD;
         }
     }
 
     fn journal_directory(&self) -> Option<PathBuf> {
-        Some(self.core.config.dir.join("journals"))
+        Some(self.core.dir.index_dir().join("journals"))
     }
 
     fn version(&self, block: BlockId) -> Result<BlockVersion, StoreError> {

@@ -17,7 +17,7 @@ use self::extended::{
 use crate::{
     disk::{Fence, Space, SpaceRequest},
     engine::{
-        chunk_rows,
+        chunk_rows, halves,
         journal::header::{Header, RecordId},
         rows::Entry,
     },
@@ -79,6 +79,11 @@ pub const DECODERS: &[Decoder] = &[
                 .or(chunk_rows::decode_value(input).map(drop))
         },
         samples: || vec![[&b"c"[..], &[0; 28]].concat(), vec![1; 128], vec![1; 256]],
+    },
+    Decoder {
+        name: "fast half",
+        decode: |input| halves::Record::decode(input).ok().map(drop),
+        samples: || vec![br#"{"path":"/ssd/block-1","label":"plumeria"}"#.to_vec()],
     },
     Decoder {
         name: "chain record",

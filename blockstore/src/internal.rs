@@ -3,7 +3,10 @@
 use std::{io, path::Path, time::Duration};
 
 pub use crate::credit::Credit;
-pub use crate::engine::config::EngineOptions;
+pub use crate::engine::{
+    config::EngineOptions,
+    halves::{half_in, missing_half, recorded_half},
+};
 pub use crate::flow::{Direction, Flow};
 pub use crate::map::api::{MapReply, MapRequest};
 pub use crate::snapshot::undo::{DEFAULT_UNDO_LIMIT, NoUndo, UNDO_LIFETIME_SECONDS};

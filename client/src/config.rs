@@ -299,6 +299,10 @@ pub struct Block {
     /// Where to serve `/metrics`, `/livez` and `/readyz`. Default: nowhere.
     #[serde(default, with = "optional_text", skip_serializing_if = "Option::is_none")]
     pub http: Option<Address>,
+    /// An existing directory on an SSD, for the index and the journals. A start moves them there, or back
+    /// if the key is removed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fast: Option<PathBuf>,
     /// The size of the index's cache in MiB. Default: 32 for each TiB of the disk, from 16 to 1024.
     #[serde(default, deserialize_with = "crate::units::optional_mib")]
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -319,6 +323,7 @@ impl Block {
             listen,
             advertise: None,
             http: None,
+            fast: None,
             index_cache: None,
             scrub: Scrub::default(),
             client,

@@ -150,6 +150,14 @@ define! {
     // Coordinators and block servers
     DISK_STALL: Gauge "plumeria_disk_stall_seconds" {directory}
         "For how long the server has been waiting for a small sync of its disk.";
+    FAST_DISK_SIZE: Gauge "plumeria_fast_disk_size_bytes" {directory}
+        "The size of the file system of a block server's fast half.";
+    FAST_DISK_FREE: Gauge "plumeria_fast_disk_free_bytes" {directory}
+        "The free space of that file system.";
+    FAST_DISK_DEVICE: Gauge "plumeria_fast_disk_device" {directory}
+        "Its device number. The servers of a machine that have the same one fail together.";
+    DISK_OUTDATED: Gauge "plumeria_disk_half_outdated" {directory}
+        "1 if the server's start has found this half to be older than the other.";
 
     // Coordinators
     COORDINATOR_STARTED: Gauge "plumeria_coordinator_start_timestamp_seconds"

@@ -52,4 +52,6 @@ impl EngineConfig {
 pub struct EngineOptions {
     /// The size of the index's cache. By default it follows that of the disk.
     pub index_cache: Option<u64>,
+    /// Where the index and the journals should be, if not in the data directory. Opening moves them.
+    pub fast_half: Option<PathBuf>,
 }

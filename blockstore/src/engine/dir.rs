@@ -13,6 +13,7 @@ use super::{
     EngineConfig,
     ballast::{self, Ballast},
     foreign,
+    halves::{self, FastHalf},
     index::Index,
     probe,
 };
@@ -23,12 +24,14 @@ use crate::{
 };
 
 /// The names that a block server creates in its directory.
-const ENTRIES: [&str; 20] = [
+const ENTRIES: [&str; 23] = [
     ballast::NAME,
     "clean",
     "clean.new",
     "commits",
     "extents",
+    halves::RECORD,
+    "fast.new",
     "format",
     "format.new",
     "index",
@@ -41,13 +44,11 @@ const ENTRIES: [&str; 20] = [
     "map",
     "map.new",
     "members.json",
+    halves::LABEL,
     "scrub",
     SCRUB_REQUIRED,
     "scrub.new",
 ];
-
-/// The entries that exist for as long as a server runs.
-const PERMANENT_ENTRIES: [&str; 4] = ["format", "extents", "journal.0", "journal.1"];
 
 /// A locked data directory.
 pub(crate) struct Dir {
@@ -57,7 +58,10 @@ pub(crate) struct Dir {
     /// Whether the file system can punch holes.
     pub(crate) can_punch: bool,
     /// The extent files, and the replicas of journals.
-    used_files: [Arc<UsedFiles>; 2],
+    used_files: Vec<Arc<UsedFiles>>,
+    fast: Option<FastHalf>,
+    /// The half that this start has found to be older than the other.
+    pub(super) outdated_half: Option<PathBuf>,
     // Held for as long as the directory is used.
     lock: Arc<dyn File>,
 }
@@ -116,7 +120,7 @@ impl DiskLabel {
     }
 }
 
-fn unusable(path: &Path, error: &io::Error) -> StoreError {
+pub(super) fn unusable(path: &Path, error: &io::Error) -> StoreError {
     StoreError::Unusable(format!("cannot use {}: {error}", path.display()))
 }
 
@@ -127,7 +131,11 @@ pub(super) fn make_private(world: &World, path: &Path) -> Result<(), StoreError>
 
 impl Dir {
     /// Opens or creates the directory.
-    pub(crate) fn open(world: &World, config: &EngineConfig) -> Result<Self, StoreError> {
+    pub(crate) fn open(
+        world: &World,
+        config: &EngineConfig,
+        wanted_half: Option<&Path>,
+    ) -> Result<Self, StoreError> {
         let (disk, path) = (&world.disk, config.dir.as_path());
         make_private(world, path)?;
         let lock_path = path.join("lock");
@@ -154,6 +162,8 @@ impl Dir {
                 )));
             }
             foreign::check(&**disk, path)?;
+            halves::remove(&**disk, path, &[halves::RECORD])
+                .map_err(|error| unusable(path, &error))?;
             (random_id(world), None)
         };
         Ballast::release_if_full(&**disk, path).map_err(|error| unusable(path, &error))?;
@@ -171,10 +181,78 @@ impl Dir {
         // A killed process may have replaced the stamp without a sync, and the map relies on a stamp
         // that was reported to it.
         disk.sync_dir(path).map_err(|error| unusable(path, &error))?;
-        let clean = path.join("clean");
-        let was_clean = disk.exists(&clean) || !disk.exists(&path.join("index"));
-        let used_files = ["extents", "journals"].map(|name| UsedFiles::watch(path.join(name)));
-        Ok(Self { path: path.to_owned(), directory, was_clean, can_punch, used_files, lock })
+        let fast =
+            FastHalf::open(&**disk, path, wanted_half).map_err(|error| unusable(path, &error))?;
+        let (path, used_files) = (path.to_owned(), Vec::new());
+        let mut dir = Self {
+            path,
+            directory,
+            was_clean: false,
+            can_punch,
+            used_files,
+            fast,
+            outdated_half: None,
+            lock,
+        };
+        dir.compare_halves(world)?;
+        dir.move_half(world, config, wanted_half)?;
+        dir.was_clean =
+            disk.exists(&dir.path.join("clean")) || !disk.exists(&dir.index_dir().join("index"));
+        dir.used_files = [dir.path.join("extents"), dir.index_dir().join("journals")]
+            .map(UsedFiles::watch)
+            .into();
+        Ok(dir)
+    }
+
+    pub(super) fn fast_half(&self) -> Option<&Path> {
+        self.fast.as_ref().map(|half| &*half.path)
+    }
+
+    /// The directory of the index and the journals.
+    pub(super) fn index_dir(&self) -> &Path {
+        self.fast_half().unwrap_or(&self.path)
+    }
+
+    /// An old disk under a current index has the right versions, so only a scrub finds what it lacks.
+    fn compare_halves(&mut self, world: &World) -> Result<(), StoreError> {
+        let stamps = halves::older_stamp(&*world.disk, &self.path, self.fast_half());
+        if stamps.map_err(|error| unusable(&self.path, &error))?.1 == Some(&self.path) {
+            tracing::warn!(dir = ?self.path, "the disk is older than its fast half; a scrub repairs it");
+            self.outdated_half = Some(self.path.clone());
+            self.require_scrub(world)?;
+        }
+        Ok(())
+    }
+
+    /// A server that has data continues where it is if the copy fails.
+    fn move_half(
+        &mut self,
+        world: &World,
+        config: &EngineConfig,
+        to: Option<&Path>,
+    ) -> Result<(), StoreError> {
+        let (disk, target) = (&*world.disk, to.unwrap_or(&self.path));
+        if self.fast_half() != to {
+            let owner = DiskLabel {
+                cluster: config.cluster,
+                server: config.server,
+                directory: self.directory,
+            };
+            match halves::begin_move(world, (&self.path, owner), self.fast_half(), to) {
+                Ok(copy) => {
+                    self.fast = copy.finish(disk).map_err(|error| unusable(target, &error))?;
+                }
+                Err(error) if !disk.exists(&self.index_dir().join("index")) => {
+                    return Err(unusable(target, &error));
+                }
+                Err(error) => {
+                    tracing::error!(?target, %error, "cannot move the index and the journals");
+                }
+            }
+        }
+        let Some(FastHalf { path, lock }) = &self.fast else { return Ok(()) };
+        Ballast::release_if_full(disk, path).map_err(|error| unusable(path, &error))?;
+        probe::probe(disk, path, &**lock).map(drop)
     }
 
     /// Removes the clean-stop marker, because a crash can lose data from now on.
@@ -190,10 +268,15 @@ impl Dir {
     /// See [`crate::store::Store::probe`]. Writes to deleted files succeed, and are lost at the next
     /// start.
     pub(crate) fn probe(&self, world: &World, index: &dyn Index) -> Result<(), StoreError> {
-        let synced = self.lock.write_all_at(b"\n", 0).and_then(|()| self.lock.sync());
-        probe::unless_full(synced).map_err(|error| super::disk_error(&error))?;
-        let mut paths = PERMANENT_ENTRIES.iter().map(|name| self.path.join(name));
-        let deleted = paths
+        for lock in self.fast.iter().map(|half| &half.lock).chain([&self.lock]) {
+            let synced = lock.write_all_at(b"\n", 0).and_then(|()| lock.sync());
+            probe::unless_full(synced).map_err(|error| super::disk_error(&error))?;
+        }
+        let of_disk = ["format", "extents"].map(|name| self.path.join(name));
+        let journals = ["journal.0", "journal.1"].map(|name| self.index_dir().join(name));
+        let of_half =
+            self.fast_half().map(|it| [it.join(halves::LABEL), self.path.join(halves::RECORD)]);
+        let deleted = (of_disk.into_iter().chain(journals).chain(of_half.into_iter().flatten()))
             .find(|path| !world.disk.exists(path))
             .or_else(|| self.used_files.iter().find_map(|files| files.find_deleted()))
             .or_else(|| index.find_deleted());
@@ -216,15 +299,17 @@ impl Dir {
 
     /// Reads the record of the volume map.
     pub(crate) fn map_stamp(&self, world: &World) -> Result<Option<Vec<u8>>, StoreError> {
-        let path = self.path.join("map");
-        let read = || world.disk.read(&path).map_err(|error| unusable(&path, &error));
-        world.disk.exists(&path).then(read).transpose()
+        let stamps = halves::older_stamp(&*world.disk, &self.path, self.fast_half());
+        Ok(stamps.map_err(|error| unusable(&self.path.join(halves::STAMP), &error))?.0)
     }
 
     /// Replaces the record of the volume map.
     pub(crate) fn set_map_stamp(&self, world: &World, stamp: &[u8]) -> Result<(), StoreError> {
-        let path = self.path.join("map");
-        world.disk.replace(&path, stamp).map_err(|error| unusable(&path, &error))
+        let mut paths =
+            [&*self.path].into_iter().chain(self.fast_half()).map(|it| it.join(halves::STAMP));
+        paths.try_for_each(|path| {
+            world.disk.replace(&path, stamp).map_err(|error| unusable(&path, &error))
+        })
     }
 
     /// Marks the stop as clean.
@@ -234,7 +319,7 @@ impl Dir {
     }
 }
 
-fn random_id(world: &World) -> u128 {
+pub(super) fn random_id(world: &World) -> u128 {
     let mut bytes = [0; 16];
     world.rng().fill(&mut bytes);
     u128::from_le_bytes(bytes)

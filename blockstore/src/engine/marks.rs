@@ -4,7 +4,7 @@
 //! has torn, and recovery drops it. So after each commit the engine writes its position, a *mark*,
 //! to another file. That file is never synced: a mark can be too old, but never too new.
 
-use std::sync::Arc;
+use std::{path::Path, sync::Arc};
 
 use world::{File, OpenMode, World};
 
@@ -74,7 +74,7 @@ impl Marks {
     /// If commits are lost, and no other server is known to have them.
     pub(super) fn open(
         world: &World,
-        dir: &Dir,
+        dir: &mut Dir,
         server: ServerId,
         recovered: [(Log, Mark); 2],
     ) -> Result<Self, StoreError> {
@@ -94,11 +94,12 @@ impl Marks {
                 )));
             }
             tracing::warn!(
-                dir = ?dir.path,
+                dir = ?dir.index_dir(),
                 "the last synced writes are lost or damaged, and must come from other replicas"
             );
             // A resync compares versions, and so misses a lost repair or a slot that was reused.
             dir.require_scrub(world)?;
+            (dir.was_clean, dir.outdated_half) = (false, dir.fast_half().map(Path::to_owned));
         }
         for (log, reached) in recovered {
             marks.set(log, reached);

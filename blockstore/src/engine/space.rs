@@ -1,7 +1,7 @@
 //! Space accounting: what the engine can still write, and its share of a disk that other block
 //! servers of the cluster use too.
 
-use std::{collections::BTreeMap, io};
+use std::{collections::BTreeMap, io, path::Path};
 
 use world::{World, disk::Sharers};
 
@@ -17,16 +17,23 @@ const LOW_SPACE_FACTOR: u64 = 64;
 /// limit.
 const SCARCE_DIVISOR: u64 = 32;
 const SCARCE_FACTOR: u64 = 16;
+/// A byte on the fast half indexes this many of data, with room for a compaction.
+const INDEXED_BYTES: u64 = 256;
+/// What the fast half keeps free for the logs of its index, and for journals.
+const FAST_RESERVE: u64 = 128 << 20;
 
 /// Registers this server among those of its cluster on the same file system.
-pub(super) fn join_sharers(world: &World, config: &EngineConfig) -> Option<Box<dyn Sharers>> {
+pub(super) fn join_sharers(
+    world: &World,
+    config: &EngineConfig,
+    dir: &Path,
+) -> Option<Box<dyn Sharers>> {
     let group = (0..4).fold(0, |group, word| group ^ (config.cluster >> (32 * word)) as u32);
     let member = (config.server.0 ^ (config.server.0 >> 32)) as u32;
-    let joined = world.disk.share(&config.dir, group, member);
+    let joined = world.disk.share(dir, group, member);
     if let Err(error) = &joined
         && error.kind() != io::ErrorKind::Unsupported
     {
-        let dir = &config.dir;
         tracing::warn!(?dir, %error, "cannot detect other servers on the disk; counting all of it");
     }
     joined.ok()
@@ -67,7 +74,7 @@ impl EngineCore {
 
     /// See [`super::ballast`]. Blocks.
     pub(super) fn adjust_ballast(&self) {
-        if let Err(error) = self.ballast.adjust(&*self.world.disk, self.servers_on_disk()) {
+        if let Err(error) = self.ballast.adjust(&*self.world.disk, self.servers_beside_index()) {
             tracing::debug!(dir = ?self.config.dir, %error, "cannot resize the ballast");
         }
     }
@@ -92,6 +99,20 @@ impl EngineCore {
         self.sharers.as_ref().map_or(1, |sharers| sharers.count())
     }
 
+    fn servers_beside_index(&self) -> u64 {
+        let sharers =
+            if self.dir.fast_half().is_some() { &self.fast_sharers } else { &self.sharers };
+        sharers.as_ref().map_or(1, |sharers| sharers.count())
+    }
+
+    /// How much more data the fast half can index, if there is one.
+    fn indexable_bytes(&self) -> u64 {
+        self.dir.fast_half().map_or(u64::MAX, |half| {
+            let free = self.world.disk.space(half).unwrap_or_default().free;
+            free.saturating_sub(FAST_RESERVE).saturating_mul(INDEXED_BYTES)
+        })
+    }
+
     fn sample(&self) -> Sample {
         let disk = || self.world.disk.space(&self.config.dir).unwrap_or_default();
         // Pending changes are costly to scan, and matter only on a nearly full disk.
@@ -110,7 +131,9 @@ impl EngineCore {
     /// See [`crate::store::Store::usage`].
     pub(super) fn usage(&self) -> Usage {
         let sample = self.sample();
-        let free = (sample.disk.free + sample.spare).saturating_sub(sample.pending);
+        let free = (sample.disk.free + sample.spare)
+            .saturating_sub(sample.pending)
+            .min(self.indexable_bytes());
         let space = Space { total: sample.disk.total, free };
         Usage { space, slots: sample.used_slots, dirty: sample.dirty }
     }
@@ -119,14 +142,20 @@ impl EngineCore {
     pub(super) fn offer(&self, reserve: u64) -> Space {
         let (servers, sample) = (self.servers_on_disk(), self.sample());
         // The ballast is a part of the reserve.
-        let free = sample.disk.free + self.ballast.held_by_all(servers);
+        let ballast =
+            if self.dir.fast_half().is_some() { 0 } else { self.ballast.held_by_all(servers) };
+        let free = sample.disk.free + ballast;
+        let indexable =
+            self.indexable_bytes().saturating_sub(reserve) / self.servers_beside_index();
         // Preallocation or another program may have taken part of the reserve. The servers then
         // make up for equal parts of the deficit with their spare slots.
         let share = free.saturating_sub(reserve) / servers;
         let deficit = reserve.saturating_sub(free) / servers;
         Space {
             total: sample.disk.total.saturating_sub(reserve) / servers,
-            free: (share + sample.spare).saturating_sub(deficit.saturating_add(sample.pending)),
+            free: (share + sample.spare)
+                .saturating_sub(deficit.saturating_add(sample.pending))
+                .min(indexable),
         }
     }
 }

@@ -20,6 +20,7 @@ mod chunks;
 mod concurrent;
 mod digest_tree;
 mod half_failures;
+mod halves;
 mod host;
 mod lost_commits;
 mod resources;

@@ -19,6 +19,23 @@ pub(crate) enum DiskCommand {
         cluster: DefaultCluster,
         /// Empty directory, usually the mount point of the disk.
         path: PathBuf,
+        /// Directory on an SSD for the disk's index and journals. It needs 0.5% of the disk's size.
+        #[arg(long, value_name = "DIR")]
+        fast: Option<PathBuf>,
+    },
+    /// Move a disk's index and journals to an SSD, or back.
+    ///
+    /// Run this on the disk's own machine. Its block server restarts, and is down while it copies.
+    #[command(allow_missing_positional = true)]
+    Set {
+        #[command(flatten)]
+        target: DiskTarget,
+        /// Directory on an SSD, which several disks may share. It needs 0.5% of their size.
+        #[arg(long, value_name = "DIR", required_unless_present = "no_fast")]
+        fast: Option<PathBuf>,
+        /// Keep them on the disk itself.
+        #[arg(long, conflicts_with = "fast")]
+        no_fast: bool,
     },
     /// Let a server start on an empty disk in place of its own. The old disk is given up.
     ///
@@ -46,6 +63,6 @@ pub(crate) struct DiskTarget {
     #[command(flatten)]
     pub(crate) cluster: DefaultCluster,
     /// Number of a block server. On the disk's own node, also the directory of a block server, or for
-    /// `replace` that of the coordinator.
+    /// `replace` that of the coordinator, or the --fast directory of several disks.
     pub(crate) disk: PathBuf,
 }

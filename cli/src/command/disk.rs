@@ -1,6 +1,7 @@
 //! `plumeria disk`: manages the disks of a machine while it serves.
 
 mod list;
+mod set;
 
 use std::{
     path::{Path, PathBuf},
@@ -40,6 +41,7 @@ pub(crate) async fn run(
 ) -> Outcome {
     let (DiskCommand::Ls(cluster)
     | DiskCommand::Add { cluster, .. }
+    | DiskCommand::Set { target: DiskTarget { cluster, .. }, .. }
     | DiskCommand::Replace { target: DiskTarget { cluster, .. }, .. }
     | DiskCommand::Remove(DiskTarget { cluster, .. })) = command;
     if matches!(command, DiskCommand::Replace { .. } | DiskCommand::Remove(_)) {
@@ -49,14 +51,21 @@ pub(crate) async fn run(
     let context = Context { world, cluster, timeout, output };
     match command {
         DiskCommand::Ls(_) => {
-            list::run(&context.disks()?, &NodeDir::new(world, &context.cluster), output).await
+            list::run(world, &context.disks()?, &NodeDir::new(world, &context.cluster), output)
+                .await
         }
-        DiskCommand::Add { path, .. } => {
-            let (Disk { server, path, .. }, changed) = context.add(path).await?;
+        DiskCommand::Set { target, fast, .. } => context.set(&target.disk, fast.as_deref()).await,
+        DiskCommand::Add { path, fast, .. } => {
+            let (Disk { server, path, .. }, changed) = context.add(path, fast.as_deref()).await?;
             output.json(&json!({ "server": server.0, "path": path, "changed": changed }));
             Ok(())
         }
-        DiskCommand::Replace { target, with: None } => context.replace(&target.disk).await,
+        DiskCommand::Replace { target, with: None } => {
+            for disk in context.disks_named_by(&target.disk) {
+                context.replace(&disk).await?;
+            }
+            Ok(())
+        }
         DiskCommand::Replace { target, with: Some(new) } => {
             context.migrate(&target.disk, new).await
         }
@@ -99,9 +108,9 @@ impl Context<'_> {
         }
     }
 
-    async fn add(&self, path: &Path) -> Outcome<(Disk, bool)> {
+    async fn add(&self, path: &Path, fast: Option<&Path>) -> Outcome<(Disk, bool)> {
         let disks = self.disks()?;
-        let (disk, is_new) = disks.add(path).await?;
+        let (disk, is_new) = disks.add_with(path, fast).await?;
         let (server, shown) = (disk.server, disk.path.display());
         if !disks.is_running() {
             self.output
@@ -117,6 +126,18 @@ impl Context<'_> {
             false => format!("block server {server} already serves {shown}"),
         });
         Ok((disk, is_new))
+    }
+
+    /// The numbers of the servers that have lost their halves in the directory `name`, or else `name`.
+    fn disks_named_by(&self, name: &Path) -> Vec<PathBuf> {
+        let Ok(disks) = self.disks() else { return vec![name.to_owned()] };
+        let has_lost_half = |disk: &Disk| {
+            let half = disks.fast_half(disk);
+            half.problem.is_some() && half.configured.is_some_and(|it| is_same_dir(&it, name))
+        };
+        let lost = disks.list().unwrap_or_default().into_iter().filter(has_lost_half);
+        let lost: Vec<PathBuf> = lost.map(|disk| disk.server.to_string().into()).collect();
+        if lost.is_empty() { vec![name.to_owned()] } else { lost }
     }
 
     async fn replace(&self, disk: &Path) -> Outcome {
@@ -153,7 +174,7 @@ impl Context<'_> {
     /// Adds the disk at `new`, and removes the `old` one.
     async fn migrate(&self, old: &Path, new: &Path) -> Outcome {
         let old = self.block_server(old)?;
-        let Some((_, disk)) = self.local(old) else {
+        let Some((disks, disk)) = self.local(old) else {
             return Err(Failure::usage(format!(
                 "block server {old} is not on this node: --with works only on the disk's own machine"
             )));
@@ -165,7 +186,7 @@ impl Context<'_> {
         }
         let client = Client::find(&self.cluster)?;
         server::internal::check_replacement(self.world, &client, old.0, self.timeout).await?;
-        let (new, _) = self.add(new).await?;
+        let (new, _) = self.add(new, disks.fast_half(&disk).configured.as_deref()).await?;
         self.remove(old).await?;
         self.output.json(&json!({ "role": "block", "node": new.server.0, "removed": old.0 }));
         Ok(())

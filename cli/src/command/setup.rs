@@ -120,6 +120,7 @@ fn machine(flags: &MachineFlags) -> MachineOptions {
     let mut machine = MachineOptions::default();
     machine.advertise.clone_from(&flags.advertise);
     machine.disks.clone_from(&flags.disks);
+    machine.fast.clone_from(&flags.fast);
     machine.name.clone_from(&flags.name);
     machine.domain.clone_from(&flags.domain);
     machine.port = flags.port;

@@ -48,6 +48,7 @@ impl Check for Block {
         paths.resolve_dir("dir", &mut self.dir)?;
         paths.resolve_socket("listen", &mut self.listen)?;
         check_endpoint([&mut None, &mut self.advertise, &mut self.http], paths)?;
+        self.fast.iter_mut().try_for_each(|fast| paths.resolve("fast", fast))?;
         if self.index_cache.is_some_and(|mib| !(1..=1 << 20).contains(&mib)) {
             return Err("index_cache must be from 1 MiB to 1 TiB".to_owned());
         }

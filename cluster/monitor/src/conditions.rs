@@ -51,6 +51,9 @@ pub struct Conditions {
     /// No part of the API. The subjects that the state does not show, such as the records of backups.
     #[doc(hidden)]
     pub seen_subjects: BTreeSet<String>,
+    /// No part of the API. The device of the fast half of each block server that has one.
+    #[doc(hidden)]
+    pub fast_devices: BTreeMap<u64, u64>,
     /// No part of the API. Some records were unreadable.
     #[doc(hidden)]
     pub lacks_records: bool,

@@ -46,4 +46,5 @@ pub mod internal {
         recorder::Recorder,
         trial::{Tested, send_test_message},
     };
+    pub use crate::node::setup::fast::{FastHalf, half_bytes};
 }

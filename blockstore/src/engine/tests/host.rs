@@ -46,13 +46,28 @@ impl Default for Host {
 impl Host {
     /// An engine without threads, so that nothing happens between the calls of a test.
     pub(super) fn open(&self, world: &World, config: EngineConfig) -> Result<Engine, StoreError> {
+        self.open_with(world, config, None)
+    }
+
+    pub(super) fn open_with(
+        &self,
+        world: &World,
+        config: EngineConfig,
+        fast_half: Option<PathBuf>,
+    ) -> Result<Engine, StoreError> {
         let disk = self.disk.clone();
         let clock = self.clock.clone();
         let world = World { disk, clock, tasks: Arc::new(Inline), ..world.clone() };
         let index = |path: &Path| {
             Ok(Arc::new(rocks::Rocks::open(&world.disk, path, 16 << 20)?) as Arc<dyn Index>)
         };
-        Engine::with_index(&world, config, index, CommitterMode::Stepped)
+        Engine::with_options(
+            &world,
+            config,
+            &EngineOptions { fast_half, index_cache: None },
+            index,
+            CommitterMode::Stepped,
+        )
     }
 
     /// Lets one reclaim interval pass.

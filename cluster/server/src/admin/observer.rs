@@ -276,6 +276,7 @@ impl Observer {
         let silent = answers.iter().filter(|(_, reply)| reply.is_err());
         conditions.unanswered.extend(silent.map(|(server, _)| (server.role, server.node)));
         conditions.time = now;
+        conditions.fast_devices = reports::fast_devices(&answers);
         let volumes = VolumeRef::all(&contents.volumes);
         let has_records = contents.view.is_some() && !contents.lacks_records;
         conditions.warnings = [

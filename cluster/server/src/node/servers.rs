@@ -36,7 +36,7 @@ use world::{
 };
 
 use super::{
-    setup::disks::settings_of,
+    setup::{disks::settings_of, fast},
     startup::{Child, Startup},
     status_reports::{StatusReports, record_machine},
     traded_disks,
@@ -86,6 +86,7 @@ pub async fn run(
         admissions: BTreeMap::new(),
         stopping: BTreeMap::new(),
         modified: BTreeMap::new(),
+        fast: BTreeMap::new(),
         is_clone: false,
     };
     let result = tokio::select! {
@@ -110,6 +111,8 @@ struct Node {
     stopping: BTreeMap<Grant, Owned>,
     /// When each role file was last modified.
     modified: BTreeMap<Grant, SystemTime>,
+    /// The key `fast` of each block server at that time.
+    fast: BTreeMap<Grant, Option<PathBuf>>,
     /// The machine is a copy of one that is running. It starts no server, and only reports itself.
     is_clone: bool,
 }
@@ -262,8 +265,18 @@ impl Node {
             let before = modified.and_then(|time| self.modified.insert(grant.clone(), time));
             let is_worker = grant.kind() == GrantKind::Worker;
             let is_wanted = if is_worker { !in_maintenance } else { grants.contains(&grant) };
-            if let Some(child) = self.children.iter_mut().find(|child| child.id == grant) {
-                if before.is_some() && before != modified {
+            let has_changed = before.is_some() && before != modified;
+            let must_move = has_changed && self.must_move(&grant);
+            if let Grant::Block(id) = grant
+                && before != modified
+            {
+                self.fast.insert(grant.clone(), fast::configured(&self.dir, id));
+            }
+            if must_move {
+                // The next scan starts it again.
+                self.stop_children(|child| child.id == grant);
+            } else if let Some(child) = self.children.iter_mut().find(|child| child.id == grant) {
+                if has_changed {
                     child.restart_now();
                 }
             } else if is_wanted && !self.is_clone && !self.stopping.contains_key(&grant) {
@@ -275,6 +288,12 @@ impl Node {
             }
         }
         Ok(())
+    }
+
+    /// Whether the key `fast` of a block server has changed. The server moves its index when it starts.
+    fn must_move(&self, grant: &Grant) -> bool {
+        let Grant::Block(id) = grant else { return false };
+        self.fast.get(grant).is_some_and(|old| *old != fast::configured(&self.dir, *id))
     }
 
     /// Stops some children in the background.

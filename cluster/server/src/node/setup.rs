@@ -5,6 +5,7 @@
 
 mod change;
 pub mod disks;
+pub(crate) mod fast;
 mod files;
 mod plan;
 mod preflight;
@@ -142,7 +143,7 @@ pub async fn init(
     };
     preflight::check_directory(&dir, &plan)?;
     let _lock = lock_unchanged(&dir, None)?;
-    let listeners = preflight::check_machine(world, &plan, None).await?;
+    let listeners = preflight::check_machine(world, &dir, &plan, None).await?;
     preflight::warn_if_unreachable(world, &listeners).await;
 
     let grants = nodes::grants_for(node, &plan.roles, plan.disks.len(), None);
@@ -163,10 +164,11 @@ pub async fn init(
         replicas: init.replicas.unwrap_or(DEFAULT_REPLICAS),
     };
     let adopted = record_adopted(&dir, &plan, None)?;
+    let fast = plan.fast.clone();
     let mut settings = plan.into_settings(&principal, None, None);
     // The admission after the recovery restores their failure domain.
     settings.pending.extend(adopted.iter().map(|id| Grant::Block(NodeId(*id))));
-    files::write(&dir, &settings, &settings.grants, cluster, &cluster_settings)?;
+    files::write(&dir, &settings, (&settings.grants, fast.as_deref()), cluster, &cluster_settings)?;
     dir.store_settings(&settings)?;
     prepare_recovery(world, &dir, init, &settings)?;
     Ok(Setup { dir, settings, changed: true, adopted })
@@ -288,7 +290,7 @@ pub async fn join(
         preflight::check_fuse(&plan)?;
     }
     let _lock = lock_unchanged(&dir, existing.as_ref())?;
-    let listeners = preflight::check_machine(world, &plan, existing.as_ref()).await?;
+    let listeners = preflight::check_machine(world, &dir, &plan, existing.as_ref()).await?;
     let application = Application {
         key: &tls.ensure_key()?,
         machine: &plan.machine,
@@ -320,9 +322,10 @@ pub async fn join(
     tls.store_revoked(&(&joined.revoked | &tls.revoked()?))?;
     let old_grants = existing.as_ref().map(|settings| settings.grants.clone()).unwrap_or_default();
     let adopted = record_adopted(&dir, &plan, existing.as_ref())?;
+    let fast = plan.fast.clone();
     let settings = plan.into_settings(&principal, Some(token.id()), existing);
     let new_grants = &settings.grants - &old_grants;
-    files::write(&dir, &settings, &new_grants, token.cluster, &joined.settings)?;
+    files::write(&dir, &settings, (&new_grants, fast.as_deref()), token.cluster, &joined.settings)?;
     dir.store_settings(&settings)?;
     Ok(Setup { dir, settings, changed: true, adopted })
 }

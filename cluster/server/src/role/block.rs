@@ -1,6 +1,6 @@
 //! The block server role: a storage engine on one directory, served on one listener.
 
-use std::{sync::Arc, time::Duration};
+use std::{os::unix::fs::MetadataExt as _, path::Path, sync::Arc, time::Duration};
 
 use blockstore::{
     engine::{Engine, EngineConfig},
@@ -21,7 +21,7 @@ use client::{
     failure::{Failure, Kind, OrFail as _, Outcome},
     identity,
 };
-use monitor::{Reporter, rpc::ReportService};
+use monitor::{Reporter, internal::Limitation, rpc::ReportService};
 use runtime::{endpoint::Endpoint, reporting};
 use wire::{NodeId, Role, bulk::Extended};
 use world::{Task, World, internal::background};
@@ -73,11 +73,19 @@ impl BlockServer {
         settings.versions = identity::versions();
         world::raise_descriptor_limit();
         let engine_world = world.clone();
-        let options = EngineOptions { index_cache: config.index_cache.map(|mib| mib << 20) };
+        let wanted = super::disk::fast_half(config);
+        let index_cache = config.index_cache.map(|mib| mib << 20);
+        let options = EngineOptions { index_cache, fast_half: wanted.clone() };
         let opened =
             world.blocking(move || Engine::open_with(&engine_world, settings, &options)).await;
         let engine = Arc::new(opened.or_fail(Kind::Failed, cannot)?);
         super::limitations::report(world, &config.dir);
+        if engine.fast_half() != wanted.as_deref() {
+            let place = wanted.as_ref().unwrap_or(&config.dir).display();
+            let detail = format!("the index and the journals could not be moved to {place}");
+            let remedy = Some("see the server's log, and run `plumeria disk set` again".to_owned());
+            Limitation { detail, remedy }.report();
+        }
         let store: Arc<dyn Store> = engine.clone();
         if store.usage().space.total == 0 {
             let dir = config.dir.display();
@@ -155,6 +163,8 @@ fn reporter(
     engine: Arc<Engine>,
     scrubber: Arc<Scrubber>,
 ) -> Arc<dyn Reporter> {
+    let device = |half: &Path| Some((half.display().to_string(), half.metadata().ok()?.dev()));
+    let fast_device = engine.fast_half().and_then(device);
     reporting::reporter(move || {
         let not_ready = (!server.has_lease()).then(|| "no lease from the coordinators".to_owned());
         reporting::report(&world, not_ready, |into| {
@@ -162,6 +172,9 @@ fn reporter(
             let stall = blockstore::internal::disk_stall(&server);
             into.set_labeled(&metrics::catalog::DISK_STALL, &dir, stall.as_secs());
             engine.collect_metrics(into);
+            if let Some((half, device)) = &fast_device {
+                into.set_labeled(&metrics::catalog::FAST_DISK_DEVICE, half, *device);
+            }
             scrubber.collect_metrics(into);
         })
     })

@@ -3,7 +3,12 @@
 //! A node directory records which of its servers have formatted their directories. Such a server
 //! starts on an empty one only after `plumeria disk replace`.
 
-use std::{io::ErrorKind, os::unix::fs::MetadataExt as _, path::Path, time::Duration};
+use std::{
+    io::ErrorKind,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use blockstore::{ids::ServerId, protocol::empty_disk::EmptyDiskPolicy, server::DiskCheck};
 use client::{
@@ -101,6 +106,12 @@ pub(crate) fn block_check(config: &config::Block, node: Option<&NodeServer>) -> 
         Some(_) => EmptyDiskPolicy::WaitIfUsed,
     };
     DiskCheck::new(ServerId(config.node), config.dir.clone(), policy)
+        .with_fast_half(fast_half(config))
+}
+
+/// Where a block server should have its index and its journals, if not in its directory.
+pub(super) fn fast_half(config: &config::Block) -> Option<PathBuf> {
+    Some(blockstore::internal::half_in(config.fast.as_ref()?, ServerId(config.node)))
 }
 
 /// Waits until the block server of this process may open its directory.

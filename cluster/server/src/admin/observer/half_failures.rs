@@ -14,6 +14,8 @@ const MAX_STALL_SECONDS: f64 = 8.0;
 /// A coordinator should have this share of its disk free, within these limits in bytes.
 const MIN_FREE_SHARE: f64 = 0.03;
 const MIN_FREE_LIMITS: (u64, u64) = (64 << 20, 1 << 30);
+/// With less free space, a fast half takes no further rows.
+const FULL_FAST_HALF_BYTES: f64 = (144 << 20) as f64;
 
 /// Whether `server` runs, although the map keeps it out of its chains.
 pub(super) fn is_excluded(server: &Server, map: &MapStatus) -> bool {
@@ -79,10 +81,19 @@ fn disk(server: &Server, report: &Report, map: &MapStatus) -> Option<Finding> {
         // Some file systems report no size.
         (size > 0.0 && free < wanted).then_some(DiskFault::NearlyFull(free))?
     };
-    Some(Finding::Disk {
-        role: server.role,
-        node: server.node,
-        directory: directory.to_owned(),
-        fault,
-    })
+    let directory = faulty_half(report, directory, fault);
+    Some(Finding::Disk { role: server.role, node: server.node, directory, fault })
+}
+
+/// Names the half of a disk that has `fault`, or both if that is not known.
+fn faulty_half(report: &Report, directory: &str, fault: DiskFault) -> String {
+    let Some((fast, free)) = report.metrics.numbers(&catalog::FAST_DISK_FREE).next() else {
+        return directory.to_owned();
+    };
+    match (fault, report.metrics.numbers(&catalog::DISK_OUTDATED).next()) {
+        (DiskFault::Filled, _) if free < FULL_FAST_HALF_BYTES => fast.to_owned(),
+        (DiskFault::Filled, _) => directory.to_owned(),
+        (DiskFault::Unverified, Some((older, _))) => format!("its older half {older}"),
+        _ => format!("{directory} or {fast}"),
+    }
 }

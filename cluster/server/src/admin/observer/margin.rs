@@ -2,7 +2,7 @@
 //!
 //! The margin may be too low, but never too high: operators decide by it whether to take a machine away.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use blockstore::{
     map::{MapView, ServerInfo},
@@ -124,7 +124,13 @@ fn of_data(
         let best =
             chain.members.iter().map(|it| it.standing).min().unwrap_or(ReplicaState::Serving);
         let current = chain.members.iter().filter(|it| it.standing == best);
-        current.filter_map(|it| working.machines.get(&(Role::Block, it.server.0))).collect()
+        let running = current.filter_map(|it| {
+            let machine = working.machines.get(&(Role::Block, it.server.0))?;
+            Some((machine, conditions.fast_devices.get(&it.server.0)))
+        });
+        // Servers that share an SSD fail together, so they have one copy between them.
+        let mut shared = BTreeSet::new();
+        running.filter(|it| it.1.is_none() || shared.insert(*it)).map(|it| it.0).collect()
     };
     let mut copies: Vec<_> = view.chains.iter().map(copies).collect();
     copies.resize(view.bits.groups() as usize, Vec::new());

@@ -51,6 +51,13 @@ pub(super) fn of_block_servers(answers: &[Answer<'_>]) -> Vec<Finding> {
     damage
 }
 
+pub(super) fn fast_devices(answers: &[Answer<'_>]) -> BTreeMap<u64, u64> {
+    let device = |(server, report): (&Server, &Report)| {
+        Some((server.node, report.metrics.numbers(&catalog::FAST_DISK_DEVICE).next()?.1 as u64))
+    };
+    reported(answers).filter_map(device).collect()
+}
+
 /// The sessions whose reports are current, with those reports.
 pub(super) fn reporting(sessions: &[SessionRow]) -> impl Iterator<Item = (&SessionRow, &Report)> {
     let live = sessions.iter().filter(|row| row.state() == SessionState::Live);

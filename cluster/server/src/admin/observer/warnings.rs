@@ -28,6 +28,7 @@ pub(super) fn all(
     let mut warnings = Vec::new();
     for (server, report) in reported(answers) {
         warnings.extend(coordinator_disk(server, report, conditions));
+        warnings.extend(fast_half(server, report, conditions));
         warnings.extend(damaged_disk(server, report, conditions));
         warnings.extend(slow_disk(server, report));
         warnings.extend(failing_task(&server.to_string(), report, conditions));
@@ -47,6 +48,17 @@ fn coordinator_disk(server: &Server, report: &Report, conditions: &Conditions) -
     let (directory, size) = report.metrics.numbers(&catalog::COORDINATOR_DISK_SIZE).next()?;
     let free = report.metrics.number(&catalog::COORDINATOR_DISK_FREE, directory)?;
     Warning::of_disk(server, (size as u64, free as u64), conditions)
+}
+
+fn fast_half(server: &Server, report: &Report, conditions: &Conditions) -> Option<Warning> {
+    let (directory, size) = report.metrics.numbers(&catalog::FAST_DISK_SIZE).next()?;
+    let free = report.metrics.number(&catalog::FAST_DISK_FREE, directory)?;
+    let mut warning = Warning::of_disk(server, (size as u64, free as u64), conditions)?;
+    warning.summary =
+        warning.summary.replacen("the disk", &format!("the fast half {directory}"), 1);
+    "remove other programs' files there, or move it to a larger SSD with `plumeria disk set`"
+        .clone_into(&mut warning.remedy);
+    Some(warning)
 }
 
 /// A server of release 0.5.0 counts only since its start.

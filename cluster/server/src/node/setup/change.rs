@@ -209,7 +209,7 @@ impl Edit<'_> {
         if matches!(grant, Grant::Coordinator(_)) {
             role.insert("domain".to_owned(), self.new.machine.domain.as_str().into());
         }
-        for key in ["dir", "scratch"] {
+        for key in ["dir", "fast", "scratch"] {
             self.relocate(role.get_mut(key));
         }
         if let Some(client) = role.get_mut("client").and_then(Value::as_table_mut) {

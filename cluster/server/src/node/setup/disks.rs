@@ -23,7 +23,10 @@ use nodes::{MAX_DISKS, NodeDir, NodeSettings};
 use wire::{ClusterId, NodeId, auth::Grant};
 use world::{File, World};
 
-use super::{files, plan, preflight};
+use super::{
+    fast::{self, FastHalf},
+    files, plan, preflight,
+};
 use crate::{
     admin::{self, Connect as _},
     dev::datadir,
@@ -127,7 +130,13 @@ impl<'a> Disks<'a> {
     /// Sets up a block server on `path`, which is empty or one of this node's earlier disks. Returns
     /// whether it is new.
     pub async fn add(&self, path: &Path) -> Outcome<(Disk, bool)> {
-        let path = plan::absolute(path)?;
+        self.add_with(path, None).await
+    }
+
+    /// As [`Self::add`], with the disk's index and journals in `fast`. No part of the API.
+    #[doc(hidden)]
+    pub async fn add_with(&self, path: &Path, fast: Option<&Path>) -> Outcome<(Disk, bool)> {
+        let (path, fast) = (plan::absolute(path)?, fast.map(plan::absolute).transpose()?);
         self.forget_replaced(std::slice::from_ref(&path)).await?;
         let _lock = self.lock().await?;
         let mut settings = settings_of(&self.dir)?;
@@ -144,11 +153,19 @@ impl<'a> Disks<'a> {
                 )));
             }
             if !is_complete {
-                files::write_block(&self.dir, &settings, id)?;
+                files::write_block(&self.dir, &settings, id, fast.as_deref())?;
+            } else if fast.is_some() && fast != fast::configured(&self.dir, id) {
+                return Err(Failure::usage(format!(
+                    "{} is already set up: run `plumeria disk set {id} --fast DIR`",
+                    path.display()
+                )));
             }
             return Ok((disk, !is_complete));
         }
         let id = self.place(&mut settings, &path).await?;
+        if let Some(fast) = &fast {
+            fast::check(self.world, &self.dir, fast, &[&path])?;
+        }
         let grant = Grant::Block(id);
         let address = settings.machine.address_of(&grant)?;
         let listener =
@@ -170,8 +187,35 @@ impl<'a> Disks<'a> {
         settings.pending.insert(grant);
         // The supervisor starts the server as soon as it has a file.
         self.dir.store_settings(&settings)?;
-        files::write_block(&self.dir, &settings, id)?;
+        files::write_block(&self.dir, &settings, id, fast.as_deref())?;
         Ok((Disk { server: ServerId(id.0), path }, true))
+    }
+
+    /// No part of the API.
+    #[doc(hidden)]
+    pub fn fast_half(&self, disk: &Disk) -> FastHalf {
+        FastHalf::of(self.world, &self.dir, disk)
+    }
+
+    /// Has the server of `disk` move its index and journals to `fast`, or back. No part of the API.
+    #[doc(hidden)]
+    pub async fn set_fast(&self, disk: &Disk, fast: Option<&Path>) -> Outcome {
+        let (fast, _lock) = (fast.map(plan::absolute).transpose()?, self.lock().await?);
+        if let Some(fast) = &fast {
+            fast::check(self.world, &self.dir, fast, &[&disk.path])?;
+        }
+        let (half, target) = (self.fast_half(disk), fast.as_ref().unwrap_or(&disk.path));
+        let source = half.path.as_ref().unwrap_or(&disk.path);
+        let free = self.world.disk.space(target).map_or(u64::MAX, |space| space.free);
+        let is_there = half.path.as_deref().and_then(Path::parent) == fast.as_deref();
+        if !is_there && fast::half_bytes(source) > free {
+            let needed = monitor::format::bytes(fast::half_bytes(source));
+            return Err(Failure::usage(format!(
+                "{} needs {needed} of free space",
+                target.display()
+            )));
+        }
+        fast::store(&self.dir, NodeId(disk.server.0), fast.as_deref())
     }
 
     /// Checks the disk at `path`, enters it into `settings`, and returns the ID of its server.
@@ -253,10 +297,13 @@ impl<'a> Disks<'a> {
     /// If the directory of `disk` is no longer the one that its server has formatted, waits until the
     /// server has been restarted and has noticed that.
     pub async fn wait_until_missed(&self, disk: &Disk) -> Outcome {
-        if DiskLabel::read(self.world, &disk.path).is_some() {
+        let half = self.fast_half(disk);
+        if DiskLabel::read(self.world, &disk.path).is_some() && half.problem.is_none() {
             return Ok(());
         }
-        give_empty_disk(&self.dir, &disk.path)?;
+        for dir in [&disk.path].into_iter().chain(&half.configured) {
+            give_empty_disk(&self.dir, dir)?;
+        }
         // The supervisor ends its pause before a restart when the file changes.
         let file = self.dir.role_file(&Grant::Block(NodeId(disk.server.0))).unwrap_or_default();
         let touched = std::fs::File::open(&file).and_then(|it| it.set_modified(SystemTime::now()));

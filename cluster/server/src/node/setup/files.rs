@@ -5,19 +5,22 @@
 
 use std::{collections::BTreeSet, net::SocketAddr, path::Path};
 
+use blockstore::internal::recorded_half;
 use client::{config, failure::Outcome};
 use nodes::{ClusterSettings, NodeDir, NodeSettings};
 use toml::{Table, Value};
 use wire::{ClusterId, NodeId, auth::Grant};
+use world::World;
 
 /// The coordinator's directory, inside the node directory.
 pub(super) const COORDINATOR_DIR: &str = "coordinator";
 
-/// Writes `client.toml` and a file for each server in `new_grants`, and updates the other files.
+/// Writes `client.toml` and a file for each server in `new_grants`, and updates the other files. The new
+/// block servers get their halves in `fast`.
 pub(super) fn write(
     dir: &NodeDir,
     node: &NodeSettings,
-    new_grants: &BTreeSet<Grant>,
+    (new_grants, fast): (&BTreeSet<Grant>, Option<&Path>),
     cluster: ClusterId,
     settings: &ClusterSettings,
 ) -> Outcome {
@@ -30,7 +33,7 @@ pub(super) fn write(
     for grant in &node.grants {
         let Some(file) = dir.role_file(grant) else { continue };
         if new_grants.contains(grant) {
-            let mut role = role_table(dir, node, grant, settings)?;
+            let mut role = role_table(dir, node, grant, settings, fast)?;
             role.insert("client".to_owned(), client.clone().into());
             dir.store(&file, &role)?;
         } else if file.is_file() && !matches!(grant, Grant::Coordinator(_)) {
@@ -49,13 +52,18 @@ pub(super) fn write(
 
 /// Writes the file of a block server that is added to a complete node, with the node's current
 /// client configuration.
-pub(crate) fn write_block(dir: &NodeDir, node: &NodeSettings, server: NodeId) -> Outcome {
+pub(crate) fn write_block(
+    dir: &NodeDir,
+    node: &NodeSettings,
+    server: NodeId,
+    fast: Option<&Path>,
+) -> Outcome {
     let grant = Grant::Block(server);
     let mut client: Table = config::read(&dir.client_file())?;
     // A block server keeps its list on its disk.
     client.remove("members_file");
     let mut role = endpoint_table(node, &grant)?;
-    role.extend(block_table(dir, node, server));
+    role.extend(block_table(dir, node, server, fast));
     role.insert("client".to_owned(), client.into());
     Ok(dir.store(&dir.role_file(&grant).unwrap_or_default(), &role)?)
 }
@@ -79,7 +87,7 @@ fn number(id: u64) -> Value {
     Value::Integer(id.cast_signed())
 }
 
-fn path(dir: &NodeDir, path: &Path) -> Value {
+pub(super) fn path(dir: &NodeDir, path: &Path) -> Value {
     dir.relative(path).to_string_lossy().as_ref().into()
 }
 
@@ -103,10 +111,14 @@ pub(super) fn endpoint_table(node: &NodeSettings, grant: &Grant) -> Outcome<Tabl
     Ok(table([("listen", listen.to_string().into()), ("advertise", advertise.to_string().into())]))
 }
 
-fn block_table(dir: &NodeDir, node: &NodeSettings, server: NodeId) -> Table {
+fn block_table(dir: &NodeDir, node: &NodeSettings, server: NodeId, fast: Option<&Path>) -> Table {
     let mut keys = table([("node", number(server.0))]);
     let disk = node.block_servers().find(|(id, _)| *id == server);
     keys.extend(disk.map(|(_, disk)| ("dir".to_owned(), path(dir, disk))));
+    // A used disk keeps the half that it has.
+    let used = disk.and_then(|(_, disk)| recorded_half(&*World::real().disk, disk));
+    let fast = fast.or(used.as_deref().and_then(Path::parent));
+    keys.extend(fast.map(|fast| ("fast".to_owned(), path(dir, fast))));
     keys
 }
 
@@ -116,6 +128,7 @@ fn role_table(
     node: &NodeSettings,
     grant: &Grant,
     settings: &ClusterSettings,
+    fast: Option<&Path>,
 ) -> Outcome<Table> {
     let mut role = endpoint_table(node, grant)?;
     match grant {
@@ -132,7 +145,7 @@ fn role_table(
                 ("joining", joining.into()),
             ]));
         }
-        Grant::Block(id) => role.extend(block_table(dir, node, *id)),
+        Grant::Block(id) => role.extend(block_table(dir, node, *id, fast)),
         Grant::Worker(id) => {
             let slots = std::thread::available_parallelism().map_or(1, usize::from);
             role.extend(table([

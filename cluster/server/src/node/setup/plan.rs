@@ -33,6 +33,8 @@ pub struct MachineOptions {
     pub advertise: Option<String>,
     /// The directories of the block servers.
     pub disks: Vec<PathBuf>,
+    /// The directory for the index and the journals of the new disks.
+    pub fast: Option<PathBuf>,
     /// The machine's name.
     pub name: Option<String>,
     /// The failure domain.
@@ -54,6 +56,7 @@ pub(super) struct Plan {
     pub(super) listen: IpAddr,
     /// As [`NodeSettings::disks`].
     pub(super) disks: Vec<PathBuf>,
+    pub(super) fast: Option<PathBuf>,
     /// Those of the disks that hold data of the cluster.
     pub(super) adoption: Option<Adoption>,
 }
@@ -70,6 +73,19 @@ impl Plan {
     ) -> Outcome<Self> {
         let used = |path: &Path| used_disk(world, path, cluster?);
         let disks = disks(dir, flags, &roles, existing, used)?;
+        let fast = flags.fast.as_deref().map(absolute).transpose()?;
+        if fast.is_some() && !roles.contains(&GrantKind::Block) {
+            return Err(Failure::usage("--fast needs a token with the block role"));
+        }
+        if let Some(old) = existing.filter(|old| fast.is_some() && old.disks == disks)
+            && let Some((id, _)) =
+                old.block_servers().find(|(id, _)| super::fast::configured(dir, *id) != fast)
+        {
+            let dir = quoted(dir.path());
+            return Err(Failure::usage(format!(
+                "{dir} is already set up: run `plumeria disk set {dir} {id} --fast DIR` for each disk"
+            )));
+        }
         let used_disks = disks.iter().filter_map(|path| used(path)).collect();
         let adoption = Adoption::new(used_disks, existing.is_none() && flags.domain.is_none())?;
         let advertise = flags.advertise.as_deref().map(|host| host.trim_matches(['[', ']']));
@@ -89,7 +105,7 @@ impl Plan {
                      servers and run `plumeria node set {dir} {flag} VALUE`"
                 )));
             }
-            return Ok(Self { roles, machine, listen: old.listen, disks, adoption });
+            return Ok(Self { roles, machine, listen: old.listen, disks, fast, adoption });
         }
         let host = advertise.map_or_else(identity::host_name, str::to_owned);
         let name = flags.name.clone().or_else(|| Some(existing?.machine.name.clone()));
@@ -103,7 +119,7 @@ impl Plan {
             listen = flags.listen.unwrap_or(default);
         }
         machine.validate()?;
-        Ok(Self { roles, machine, listen, disks, adoption })
+        Ok(Self { roles, machine, listen, disks, fast, adoption })
     }
 
     /// The disks that the machine has.

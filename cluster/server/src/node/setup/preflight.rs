@@ -43,7 +43,9 @@ pub(super) fn check_directory(dir: &NodeDir, plan: &Plan) -> Outcome {
              another directory"
         )));
     }
-    let is_disk = |entry: &PathBuf| plan.present_disks().any(|disk| disk.starts_with(entry));
+    let is_disk = |entry: &PathBuf| {
+        plan.present_disks().chain(&plan.fast).any(|disk| disk.starts_with(entry))
+    };
     if !dir.is_claimed()
         && let Some(entry) = entries(path)?.iter().find(|entry| !is_disk(entry))
     {
@@ -58,6 +60,7 @@ pub(super) fn check_directory(dir: &NodeDir, plan: &Plan) -> Outcome {
 /// Checks the new disks and the ports.
 pub(super) async fn check_machine(
     world: &World,
+    dir: &NodeDir,
     plan: &Plan,
     existing: Option<&NodeSettings>,
 ) -> Outcome<Listeners> {
@@ -72,6 +75,11 @@ pub(super) async fn check_machine(
         check_differs(disk, &others)?;
         warn_of_file_system(disk);
         others.push(disk.clone());
+    }
+    if let Some(fast) = &plan.fast {
+        let is_new = |disk: &&PathBuf| existing.is_none_or(|old| !old.disks.contains(disk));
+        let new: Vec<&Path> = plan.present_disks().filter(is_new).map(PathBuf::as_path).collect();
+        super::fast::check(world, dir, fast, &new)?;
     }
     let mut listeners = Listeners { addresses: Vec::new(), open: Vec::new() };
     // The ports do not depend on the node number.
@@ -140,6 +148,12 @@ pub(crate) fn check_disk(world: &World, disk: &Path) -> Outcome {
     }
     let created = world.disk.create_private_dir(disk, &[PROBE_FILE]);
     created.or_fail(Kind::Failed, || format!("cannot create {shown}"))?;
+    check_file_system(world, disk)
+}
+
+/// Checks that a block server can write to the directory `disk`, and has some room there.
+pub(super) fn check_file_system(world: &World, disk: &Path) -> Outcome {
+    let shown = disk.display();
     let free = world.disk.space(disk).or_fail(Kind::Failed, || format!("cannot use {shown}"))?.free;
     if free < MIN_FREE_BYTES {
         return Err(Failure::usage(format!(

@@ -275,6 +275,9 @@ impl Cluster {
             light: machine.small_commit_bytes,
             ..EngineConfig::new(PathBuf::from("/data"), CLUSTER, ServerId(id))
         };
+        // The two halves lose unsynced data independently, as all simulated files do.
+        let fast_half = id.is_multiple_of(2).then(|| PathBuf::from("/data/ssd"));
+        let options = blockstore::internal::EngineOptions { fast_half, index_cache: None };
         let check = |policy| DiskCheck::new(ServerId(id), config.dir.clone(), policy);
         let check = machine.disk_policy.map(check);
         let link = Arc::new(self.map_client(id, &world));
@@ -294,7 +297,14 @@ impl Cluster {
                     check.wait(&task_world, &*link, |_| {}).await.ok()?;
                 }
                 let engine = Arc::new(
-                    Engine::with_index(&task_world, config, index, CommitterMode::Stepped).ok()?,
+                    Engine::with_options(
+                        &task_world,
+                        config,
+                        &options,
+                        index,
+                        CommitterMode::Stepped,
+                    )
+                    .ok()?,
                 );
                 let server =
                     Server::start(&task_world, server, engine.clone(), link, dial).await.ok()?;

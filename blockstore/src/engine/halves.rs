@@ -1,0 +1,251 @@
+//! A server's *fast half*: a directory on another device for its index and its journals.
+//!
+//! The file `fast` in the data directory says where that is, and what its file `owner` must contain.
+//! Neither half is of any use without the other. Both have the stamp of the volume map, so that an old
+//! image of either one is recognized.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use serde::{Deserialize, Serialize};
+use world::{Disk, File, OpenMode, World};
+
+use super::{DiskLabel, ballast};
+use crate::{ids::ServerId, protocol::map_file};
+
+pub(super) const RECORD: &str = "fast";
+pub(super) const LABEL: &str = "owner";
+pub(super) const STAMP: &str = "map";
+/// What is in the fast half if there is one, and otherwise in the data directory.
+const MOVED: [&str; 5] = ["index", "index.damaged", "journal.0", "journal.1", "journals"];
+const COPY_BYTES: u64 = 4 << 20;
+
+/// The contents of [`RECORD`].
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Record {
+    path: PathBuf,
+    /// Differs after each move, so that a leftover copy does not pass for the half.
+    label: String,
+}
+
+/// The half of `server` in a directory that several servers may share. No part of the API.
+#[must_use]
+pub fn half_in(fast: &Path, server: ServerId) -> PathBuf {
+    fast.join(format!("block-{server}"))
+}
+
+/// Where the data directory `dir` has its fast half, if it has one. Blocks. No part of the API.
+#[must_use]
+pub fn recorded_half(disk: &dyn Disk, dir: &Path) -> Option<PathBuf> {
+    Some(Record::read(disk, dir).ok()??.path)
+}
+
+/// Says what is wrong if `dir` has a fast half, and that is neither where it was nor at `wanted`.
+/// Blocks. No part of the API.
+#[must_use]
+pub fn missing_half(disk: &dyn Disk, dir: &Path, wanted: Option<&Path>) -> Option<String> {
+    Record::read(disk, dir).ok()??.find(disk, wanted).err()
+}
+
+impl Record {
+    pub(crate) fn decode(bytes: &[u8]) -> io::Result<Self> {
+        serde_json::from_slice(bytes)
+            .map_err(|_| io::Error::other(format!("its file `{RECORD}` is damaged")))
+    }
+
+    fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Self>> {
+        let path = dir.join(RECORD);
+        disk.exists(&path).then(|| Self::decode(&disk.read(&path)?)).transpose()
+    }
+
+    fn write(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+        disk.replace(&dir.join(RECORD), &serde_json::to_vec(self)?)
+    }
+
+    /// An SSD that is mounted elsewhere is found at `wanted`.
+    fn find(&self, disk: &dyn Disk, wanted: Option<&Path>) -> Result<PathBuf, String> {
+        let read = |half: &Path| disk.read(&half.join(LABEL));
+        let is_own = |half: &&Path| read(half).is_ok_and(|it| it == self.label.as_bytes());
+        if let Some(half) = wanted.into_iter().chain([&*self.path]).find(is_own) {
+            return Ok(half.to_owned());
+        }
+        let problem = match read(&self.path) {
+            Ok(_) => "belongs to another disk".to_owned(),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => "is missing".to_owned(),
+            Err(error) => format!("cannot be read ({error})"),
+        };
+        Err(format!("its fast half {} {problem}", self.path.display()))
+    }
+}
+
+/// A fast half that this process has locked.
+pub(super) struct FastHalf {
+    pub(super) path: PathBuf,
+    pub(super) lock: Arc<dyn File>,
+}
+
+impl FastHalf {
+    fn lock(disk: &dyn Disk, path: PathBuf) -> io::Result<Self> {
+        let lock = disk.open(&path.join("lock"), OpenMode::Create)?;
+        lock.lock().map_err(|error| {
+            io::Error::other(format!(
+                "{} is in use by another block server: {error}",
+                path.display()
+            ))
+        })?;
+        Ok(Self { path, lock })
+    }
+
+    /// Opens the fast half of `dir`, if that has one.
+    pub(super) fn open(
+        disk: &dyn Disk,
+        dir: &Path,
+        wanted: Option<&Path>,
+    ) -> io::Result<Option<Self>> {
+        let Some(record) = Record::read(disk, dir)? else { return Ok(None) };
+        let half = Self::lock(disk, record.find(disk, wanted).map_err(io::Error::other)?)?;
+        if half.path != record.path {
+            Record { path: half.path.clone(), ..record }.write(disk, dir)?;
+        }
+        // A killed process may have replaced the record or the stamp without a sync.
+        disk.sync_dir(dir)?;
+        disk.sync_dir(&half.path)?;
+        // What an interrupted move has left.
+        remove(disk, dir, &MOVED)?;
+        Ok(Some(half))
+    }
+}
+
+/// The older of the halves' stamps, and the half that has it if they differ. The data directory gets
+/// each stamp first, so a crash can leave only the fast half behind.
+pub(super) fn older_stamp<'a>(
+    disk: &dyn Disk,
+    dir: &'a Path,
+    fast: Option<&'a Path>,
+) -> io::Result<(Option<Vec<u8>>, Option<&'a Path>)> {
+    let read = |half: &Path| {
+        let path = half.join(STAMP);
+        disk.exists(&path).then(|| disk.read(&path)).transpose()
+    };
+    let main = read(dir)?;
+    let Some(fast) = fast else { return Ok((main, None)) };
+    let version = |stamp: &Option<Vec<u8>>| Some(map_file::decode(stamp.as_deref()?)?.0.version);
+    Ok(match read(fast)? {
+        other if other == main => (main, None),
+        other if version(&main) < version(&other) => (main, Some(dir)),
+        other => (other, Some(fast)),
+    })
+}
+
+/// Copies the index and the journals of `dir` from the half `from` to the half `to`. `None` stands for
+/// `dir` itself. Nothing changes until [`Move::finish`].
+pub(super) fn begin_move<'a>(
+    world: &World,
+    (dir, owner): (&'a Path, DiskLabel),
+    from: Option<&'a Path>,
+    to: Option<&Path>,
+) -> io::Result<Move<'a>> {
+    let disk = &*world.disk;
+    let target = to.map(|to| claim(world, owner, to)).transpose()?;
+    let (source, destination) = (from.unwrap_or(dir), to.unwrap_or(dir));
+    let copied = MOVED.iter().filter(|name| disk.exists(&source.join(name))).try_for_each(|name| {
+        tracing::info!(from = ?source, to = ?destination, "moving {name}");
+        copy(disk, &source.join(name), &destination.join(name))
+    });
+    let stamped = copied.and_then(|()| match older_stamp(disk, dir, from)?.0 {
+        Some(stamp) => disk.replace(&destination.join(STAMP), &stamp),
+        None => remove(disk, destination, &[STAMP]),
+    });
+    if let Err(error) = stamped.and_then(|()| disk.sync_dir(destination)) {
+        // The error to report is the first.
+        let _ = remove(disk, destination, &MOVED);
+        return Err(error);
+    }
+    Ok(Move { dir, from, target })
+}
+
+/// A complete copy that is not in use yet.
+pub(super) struct Move<'a> {
+    dir: &'a Path,
+    from: Option<&'a Path>,
+    target: Option<(FastHalf, Record)>,
+}
+
+impl Move<'_> {
+    /// Switches to the copy with one change of the record, and deletes the original.
+    pub(super) fn finish(self, disk: &dyn Disk) -> io::Result<Option<FastHalf>> {
+        match &self.target {
+            Some((_, record)) => record.write(disk, self.dir)?,
+            None => remove(disk, self.dir, &[RECORD])?,
+        }
+        match self.from {
+            Some(old) => disk.remove_all(old)?,
+            None => remove(disk, self.dir, &[&MOVED[..], &[ballast::NAME]].concat())?,
+        }
+        Ok(self.target.map(|(half, _)| half))
+    }
+}
+
+/// Makes `path` an empty half of `owner`. It may hold what an earlier disk of that server has left.
+fn claim(world: &World, owner: DiskLabel, path: &Path) -> io::Result<(FastHalf, Record)> {
+    let (disk, DiskLabel { cluster, server, directory }) = (&*world.disk, owner);
+    let server_lines = format!("plumeria fast half\ncluster {cluster:032x}\nserver {server}\n");
+    let parent = path.parent().filter(|it| disk.exists(it));
+    let parent = parent.ok_or_else(|| io::Error::other("the directory above it does not exist"))?;
+    let is_free = match disk.read(&path.join(LABEL)) {
+        Ok(label) => label.starts_with(server_lines.as_bytes()),
+        Err(_) => MOVED.iter().chain([&STAMP]).all(|name| !disk.exists(&path.join(name))),
+    };
+    if !is_free {
+        return Err(io::Error::other("it holds the files of another server or program"));
+    }
+    disk.create_private_dir(path, &[&MOVED[..], &[LABEL, STAMP, "lock", ballast::NAME]].concat())?;
+    disk.sync_dir(parent)?;
+    let half = FastHalf::lock(disk, path.to_owned())?;
+    let copy = super::dir::random_id(world);
+    let label = format!("{server_lines}directory {directory:032x}\ncopy {copy:032x}\n");
+    disk.replace(&path.join(LABEL), label.as_bytes())?;
+    remove(disk, path, &MOVED)?;
+    Ok((half, Record { path: path.to_owned(), label }))
+}
+
+/// Empties the data directory `dir`, whose fast half an operator has given up. Until the last step it
+/// still lacks that half, so an interrupted call is repeated.
+pub(crate) fn abandon(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    remove(disk, dir, &[STAMP, "clean"])?;
+    remove(disk, dir, &[&MOVED[..], &["extents", "commits", "scrub", "scrub.required"]].concat())?;
+    remove(disk, dir, &["format"])?;
+    remove(disk, dir, &[RECORD])
+}
+
+/// Durably removes those of `names` that exist in `dir`.
+pub(super) fn remove(disk: &dyn Disk, dir: &Path, names: &[&str]) -> io::Result<()> {
+    let found: Vec<_> = names.iter().map(|it| dir.join(it)).filter(|it| disk.exists(it)).collect();
+    found.iter().try_for_each(|path| disk.remove(path).or_else(|_| disk.remove_all(path)))?;
+    if found.is_empty() { Ok(()) } else { disk.sync_dir(dir) }
+}
+
+/// Copies a file, or a directory with its files, and syncs the copy.
+fn copy(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
+    match disk.list(from) {
+        Err(error) if error.kind() == io::ErrorKind::NotADirectory => {}
+        entries => {
+            disk.create_dir_all(to)?;
+            for entry in entries? {
+                copy(disk, &entry, &to.join(entry.file_name().unwrap_or_default()))?;
+            }
+            return disk.sync_dir(to);
+        }
+    }
+    let (source, target) = (disk.open(from, OpenMode::Read)?, disk.open(to, OpenMode::Create)?);
+    let (size, mut buffer) = (source.size()?, Vec::new());
+    for offset in (0..size).step_by(COPY_BYTES as usize) {
+        buffer.resize(COPY_BYTES.min(size - offset) as usize, 0);
+        source.read_exact_at(&mut buffer, offset)?;
+        target.write_all_at(&buffer, offset)?;
+    }
+    target.sync()
+}

@@ -1,0 +1,138 @@
+//! The fast half: moves, and halves that are missing, foreign, old or full.
+
+use std::{
+    panic::{self, AssertUnwindSafe},
+    sync::atomic::{AtomicU64, Ordering::SeqCst},
+};
+
+use world::testing::Operation;
+
+use super::{host::Host, *};
+use crate::{
+    protocol::{chain_record::ChainRecord, identity::Stamp, map_file},
+    store::SCRUB_REQUIRED,
+};
+
+/// Opens `root/disk`, with its half in `root/NAME` unless `name` is empty.
+fn open_at(host: &Host, world: &World, root: &Path, name: &str) -> Result<Engine, StoreError> {
+    host.open_with(world, settings(&root.join("disk")), (!name.is_empty()).then(|| root.join(name)))
+}
+
+fn stamp(version: u64) -> Vec<u8> {
+    let chains = ChainRecord::decode("bits 0\nchain 0 version 4 synced 1:serving 2:serving\n");
+    map_file::encode(Stamp { map: 1, epoch: 1, version }, &chains.unwrap()).into_bytes()
+}
+
+/// Commits a block to the index and a page to the journal.
+fn store(engine: &Engine, round: u64) {
+    write(engine, 0, &pattern(BLOCK, round as u8), 2 * round);
+    commit(engine);
+    write(engine, CHUNK, &pattern(PAGE, round as u8), 2 * round + 1);
+    commit(engine);
+    engine.set_map_stamp(&stamp(round)).unwrap();
+}
+
+fn copy(from: &Path, to: &Path) {
+    assert!(
+        std::process::Command::new("cp").arg("-a").args([from, to]).status().unwrap().success()
+    );
+}
+
+#[test]
+fn move_that_ends_at_any_step_loses_nothing() {
+    for (from, to) in [("", "a"), ("a", "b"), ("a", "")] {
+        on_runtime(|world, dir| {
+            let (host, original) = (Host::default(), dir.join("original"));
+            let root = dir.join("root");
+            std::fs::create_dir(&root).unwrap();
+            store(&open_at(&host, world, &root, from).unwrap(), 1);
+            std::fs::rename(&root, &original).unwrap();
+            for steps in 0.. {
+                copy(&original, &root);
+                // Unlike an error, unwinding leaves the files as a kill does.
+                let (dying, calls) = (Host::default(), Arc::new(AtomicU64::new(0)));
+                let counted = Arc::clone(&calls);
+                dying.disk.intercept(move |call| {
+                    let is_step = [Operation::Sync, Operation::SyncDir].contains(&call.operation);
+                    if is_step && counted.fetch_add(1, SeqCst) == steps {
+                        panic::resume_unwind(Box::new(()));
+                    }
+                    Ok(())
+                });
+                drop(panic::catch_unwind(AssertUnwindSafe(|| open_at(&dying, world, &root, to))));
+                let wanted = [from, to][steps as usize % 2];
+                let engine = open_at(&host, world, &root, wanted).unwrap();
+                assert_eq!(read(&engine, 0, BLOCK as usize), pattern(BLOCK, 1), "{steps}");
+                assert_eq!(read(&engine, CHUNK, PAGE as usize), pattern(PAGE, 1), "{steps}");
+                assert_eq!((engine.map_stamp(), engine.was_clean()), (Ok(Some(stamp(1))), false));
+                assert_eq!(engine.fast_half().is_none(), wanted.is_empty());
+                assert_eq!(root.join("disk/index").exists(), wanted.is_empty());
+                drop(engine);
+                std::fs::remove_dir_all(&root).unwrap();
+                if calls.load(SeqCst) <= steps {
+                    assert!(steps > 5);
+                    break;
+                }
+            }
+        });
+    }
+}
+
+#[test]
+fn missing_or_foreign_half_is_named_and_a_remounted_one_is_found() {
+    on_runtime(|world, dir| {
+        let host = Host::default();
+        store(&open_at(&host, world, dir, "ssd").unwrap(), 1);
+        std::fs::rename(dir.join("ssd"), dir.join("elsewhere")).unwrap();
+        for wanted in ["ssd", "", "new"] {
+            let refusal = open_at(&host, world, dir, wanted).err().unwrap().to_string();
+            assert!(refusal.ends_with("ssd is missing"), "{refusal}");
+        }
+        let other =
+            |cluster| EngineConfig { cluster, ..settings(&dir.join(format!("other{cluster}"))) };
+        let taken = host.open_with(world, other(6), Some(dir.join("elsewhere")));
+        assert!(taken.err().unwrap().to_string().contains("files of another server"));
+        drop(host.open_with(world, other(7), Some(dir.join("ssd"))).unwrap());
+        let refusal = open_at(&host, world, dir, "ssd").err().unwrap().to_string();
+        assert!(refusal.ends_with("ssd belongs to another disk"), "{refusal}");
+        let engine = open_at(&host, world, dir, "elsewhere").unwrap();
+        assert_eq!(read(&engine, CHUNK, PAGE as usize), pattern(PAGE, 1));
+    });
+}
+
+#[test]
+fn old_image_of_either_half_counts_as_old_and_is_scrubbed() {
+    for half in ["disk", "ssd"] {
+        on_runtime(|world, dir| {
+            let host = Host::default();
+            for round in 1..=2 {
+                let engine = open_at(&host, world, dir, "ssd").unwrap();
+                store(&engine, round);
+                engine.close(true).unwrap();
+                drop(engine);
+                copy(&dir.join(half), &dir.join(format!("image{round}")));
+            }
+            std::fs::remove_dir_all(dir.join(half)).unwrap();
+            std::fs::rename(dir.join("image1"), dir.join(half)).unwrap();
+            let engine = open_at(&host, world, dir, "ssd").unwrap();
+            assert_eq!(engine.map_stamp(), Ok(Some(stamp(1))));
+            assert_eq!(engine.core.dir.outdated_half, Some(dir.join(half)));
+            assert!(dir.join("disk").join(SCRUB_REQUIRED).exists());
+            assert_eq!(engine.was_clean(), half == "disk");
+        });
+    }
+}
+
+#[test]
+fn server_offers_no_more_than_its_half_can_index() {
+    on_runtime(|world, dir| {
+        let host = Host::default();
+        let engine = open_at(&host, world, dir, "ssd").unwrap();
+        // Both devices report this space.
+        for (free_mib, usable_mib) in [(1000, 1000), (128, 0)] {
+            host.disk.set_space(world::disk::Space { total: 1 << 40, free: free_mib << 20 });
+            let free = [engine.usage().space.free, engine.offer(0).free];
+            assert_eq!(free, [usable_mib << 20; 2]);
+        }
+    });
+}
