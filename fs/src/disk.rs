@@ -1,6 +1,7 @@
 //! The sizes of disk requests, and the rules for those that fail. `slots` and `cache_token` read and
 //! write parts of the volume that belong to no mount.
 
+pub(crate) mod batch;
 pub(crate) mod cache_token;
 pub(crate) mod coalesce;
 pub(crate) mod flow;

@@ -4,6 +4,7 @@ use blockstore::{CHUNK, Offset, VirtualDisk};
 use serde::{Deserialize, Serialize};
 use world::World;
 
+pub use crate::space::census::inodes_on;
 pub use crate::{
     coherence::advisory::turn_locks::LOCK_TURNS,
     error::FileError,

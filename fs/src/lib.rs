@@ -76,8 +76,8 @@
 //!    write-back.
 //! 6. The two mutexes inside [`journal::Journal`], `trim_mutex` first.
 //!
-//! The holders of the mutexes of `SpaceGrant`, `VolumeFeatures`, `Barrier`, `Writeback` and
-//! `InodeCensus` wait only for the disk and the lock service. The holder of that of `JournalSlot`
+//! The holders of the mutexes of `SpaceGrant`, `VolumeFeatures`, `Barrier` and `Writeback`
+//! wait only for the disk and the lock service. The holder of that of `JournalSlot`
 //! may also wait for those of `VolumeFeatures` and `Barrier`.
 //!
 //! The synchronous `Context::state` comes after all of these and is never held across an await.

@@ -1,6 +1,6 @@
 //! Reads all inodes of a tree from a disk that does not change, in batches that are sorted by address.
 //!
-//! Memory grows with the directories and the hard links, but not with the other files.
+//! Memory grows with the directories and the hard links, and up to a limit with the largest directory.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -8,6 +8,7 @@ use blockstore::{BLOCK, Offset, PAGE, VirtualDisk};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use crate::{
+    disk::batch::read_all,
     error::Error,
     fsck::check::xattrs::read_value,
     layout::{
@@ -22,7 +23,9 @@ use crate::{
 
 /// The directory pages in one batch. Each has up to about 200 entries.
 const BATCH_PAGES: usize = 512;
-const MAX_READ_BYTES: u64 = 1 << 20;
+/// Each page of a large directory names inodes from everywhere. So its inodes are read only after all its
+/// pages, or after this many names, which take about 150 MB.
+const MAX_NAMES: usize = 2 << 20;
 const MAX_CONCURRENT_READS: usize = 16;
 
 /// One inode of the tree, under one of its names.
@@ -101,7 +104,7 @@ pub async fn scan_tree(
             &**disk,
             std::mem::take(&mut names),
             |it| it.ino.address(),
-            INODE_BYTES,
+            (INODE_BYTES, BLOCK),
             &mut add_inode,
         )
         .await?;
@@ -123,26 +126,38 @@ pub async fn scan_tree(
             }
         }
 
-        let batch = pages.split_off(pages.len().saturating_sub(BATCH_PAGES));
-        let address = |it: &Page| Offset(it.directory.levels[it.depth].0 + it.number * PAGE);
-        let mut add_page = |Page { directory, depth, number }: &Page, bytes: &[u8]| {
-            let page = DirPage::decode(bytes)?;
-            if page.is_split() && depth + 1 < directory.levels.len() {
-                let child =
-                    |number| Page { directory: Arc::clone(directory), depth: depth + 1, number };
-                pages.extend([2 * number, 2 * number + 1].map(child));
-            }
-            let entries = page.entries_from(NameHash(0));
-            names.extend(entries.map(|it| Name {
-                ino: it.inode,
-                directory: Arc::clone(directory),
-                name: it.name.into(),
-            }));
-            Ok(())
-        };
-        read_all(&**disk, batch, address, PAGE, &mut add_page).await?;
+        read_pages(&**disk, &mut pages, &mut names).await?;
+        while pages.last().is_some_and(|page| page.depth > 0) && names.len() < MAX_NAMES {
+            read_pages(&**disk, &mut pages, &mut names).await?;
+        }
     }
     Ok(())
+}
+
+/// Replaces the last batch of `pages` with their children, and adds their entries to `names`.
+async fn read_pages(
+    disk: &dyn VirtualDisk,
+    pages: &mut Vec<Page>,
+    names: &mut Vec<Name>,
+) -> Result<(), Error> {
+    let batch = pages.split_off(pages.len().saturating_sub(BATCH_PAGES));
+    let address = |it: &Page| Offset(it.directory.levels[it.depth].0 + it.number * PAGE);
+    let mut add_page = |Page { directory, depth, number }: &Page, bytes: &[u8]| {
+        let page = DirPage::decode(bytes)?;
+        if page.is_split() && depth + 1 < directory.levels.len() {
+            let child =
+                |number| Page { directory: Arc::clone(directory), depth: depth + 1, number };
+            pages.extend([2 * number, 2 * number + 1].map(child));
+        }
+        let entries = page.entries_from(NameHash(0));
+        names.extend(entries.map(|it| Name {
+            ino: it.inode,
+            directory: Arc::clone(directory),
+            name: it.name.into(),
+        }));
+        Ok(())
+    };
+    read_all(disk, batch, address, (PAGE, BLOCK), &mut add_page).await
 }
 
 async fn may_read(
@@ -156,32 +171,4 @@ async fn may_read(
     };
     let may = |wants| user.may(directory.uid, directory.gid, directory.mode, &acl, wants);
     Ok(may(READ) && may(SEARCH))
-}
-
-/// Reads `length` bytes for each item. Items that are at most a block apart share a request.
-async fn read_all<T>(
-    disk: &dyn VirtualDisk,
-    mut items: Vec<T>,
-    address: impl Fn(&T) -> Offset,
-    length: u64,
-    each: &mut impl FnMut(&T, &[u8]) -> Result<(), Error>,
-) -> Result<(), Error> {
-    items.sort_unstable_by_key(&address);
-    let is_near = |one: &T, next: &T| {
-        let (one, next) = (address(one).0, address(next).0);
-        next - one <= BLOCK && one / MAX_READ_BYTES == next / MAX_READ_BYTES
-    };
-    let runs: Vec<&[T]> = items.chunk_by(is_near).collect();
-    let ranges: Vec<_> =
-        runs.iter().map(|run| (address(&run[0]), address(&run[run.len() - 1]))).collect();
-    let read = |(first, last): (Offset, Offset)| disk.read(first, last.0 + length - first.0);
-    let mut reads = stream::iter(ranges).map(read).buffered(MAX_CONCURRENT_READS);
-    for run in runs {
-        let Some(bytes) = reads.try_next().await? else { break };
-        for item in run {
-            let at = (address(item).0 - address(&run[0]).0) as usize;
-            each(item, &bytes[at..at + length as usize])?;
-        }
-    }
-    Ok(())
 }

@@ -40,7 +40,7 @@ pub(crate) async fn run(world: &World, fsck: &Fsck, timeout: Duration, output: O
     let check = Check { world, client, timeout, read_files: fsck.data.then_some(&progress) };
     let checked = match &fsck.snapshot {
         Some(name) => check.snapshot(name.as_deref()).await?,
-        None => check.volume().await?,
+        None => check.volume(&suggest_snapshot).await?,
     };
     print_report(&checked, None, output);
     note_lossy_restore(world, fsck, timeout).await;
@@ -63,6 +63,14 @@ async fn repair_and_check(
     print_report(&checked, Some(&json), output);
     note_lossy_restore(world, fsck, timeout).await;
     verdict(&checked.report, "the repair cannot fix that")
+}
+
+fn suggest_snapshot(inodes: u64) {
+    output::notice(&format!(
+        "note: the volume has {}, and writers wait until all are checked; `plumeria fsck --snapshot` \
+         stops none",
+        count(inodes, "inode")
+    ));
 }
 
 /// No check can tell the zeros that a restore has written from data.

@@ -15,6 +15,9 @@ use lockservice::Locks;
 use runtime::internal::{reader, snapshots::Target};
 use world::World;
 
+/// The check of this many inodes takes several seconds on hard disks.
+const LARGE_VOLUME_INODES: u64 = 100_000;
+
 /// Gets the total bytes to read, and returns the function that gets the length of each read.
 type StartProgress<'a> = &'a dyn Fn(u64) -> Box<dyn Fn(u64)>;
 
@@ -44,9 +47,15 @@ pub struct Contents {
 }
 
 impl Check<'_> {
-    /// Checks the live volume.
-    pub async fn volume(&self) -> Outcome<Checked> {
-        let check = async |disk: &_, locks: &dyn Locks| self.run(disk, Some(locks)).await;
+    /// Checks the live volume. If that stops the writers for long, first calls `on_large` with the
+    /// number of inodes.
+    pub async fn volume(&self, on_large: &dyn Fn(u64)) -> Outcome<Checked> {
+        let check = async |disk: &Arc<dyn VirtualDisk>, locks: &dyn Locks| {
+            // The check itself reports an unreadable bitmap.
+            let inodes = fs::internal::inodes_on(&**disk).await.ok();
+            inodes.into_iter().filter(|it| *it >= LARGE_VOLUME_INODES).for_each(on_large);
+            self.run(disk, Some(locks)).await
+        };
         reader::read_volume(self.world, &self.client, "fsck", self.timeout, check).await
     }
 

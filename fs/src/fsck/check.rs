@@ -12,6 +12,7 @@ mod inodes;
 mod quiesce;
 mod quotas;
 mod space;
+mod table;
 pub(crate) mod tree;
 pub(crate) mod xattrs;
 
@@ -21,8 +22,8 @@ use blockstore::{Offset, VirtualDisk};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use lockservice::Locks;
 
-use self::quiesce::QuiesceLocks;
 pub use self::quiesce::write_back_all;
+use self::{quiesce::QuiesceLocks, table::Table};
 use super::tolerant_disk::TolerantDisk;
 use crate::{
     disk::slots,
@@ -31,7 +32,8 @@ use crate::{
     journal::recover::scan,
     layout::{
         geometry::{
-            Extent, InodeNo, LOCK_NEW_INODE_SEGMENT, LOCK_NEW_SPACE_SEGMENT, journal_start,
+            Extent, InodeNo, LOCK_NEW_INODE_SEGMENT, LOCK_NEW_SPACE_SEGMENT, SegmentNo,
+            journal_start,
         },
         hash::HashKey,
         inode::FileType,
@@ -206,17 +208,35 @@ impl fmt::Display for Finding {
 }
 
 /// What the inode pass records about an inode for the directory pass.
+#[derive(Clone, Copy, Default, PartialEq)]
 struct InodeSummary {
-    kind: FileType,
-    links: u32,
-    parent: InodeNo,
+    /// `None` only in the default.
+    kind: Option<FileType>,
     orphan: bool,
+    links: u32,
     /// The number of directory entries that refer to the inode.
     names: u32,
+}
+
+/// What a directory has in addition.
+struct DirectorySummary {
+    parent: InodeNo,
     /// The number of subdirectories found.
     subdirectories: u32,
-    /// The directory that holds the first entry found for the inode.
+    /// The directory that holds the first entry found for it.
     named_in: Option<InodeNo>,
+    /// Its extents, indexed by trie depth.
+    extents: Box<[Option<Extent>]>,
+}
+
+/// The place of an inode in [`Check::nodes`]. An invalid number has none.
+fn inode_bit(ino: InodeNo) -> Option<(SegmentNo, u32)> {
+    ino.is_valid().then(|| (ino.segment(), ino.index()))
+}
+
+/// The place of an extent in [`Check::extents`].
+fn extent_bit(extent: Extent) -> ((SegmentNo, Offset), u32) {
+    ((extent.segment(), extent.map()), extent.slot())
 }
 
 /// State shared by the passes of a check.
@@ -227,11 +247,10 @@ struct Check<'a> {
     key: HashKey,
     report: Report,
     /// All allocated inodes.
-    nodes: BTreeMap<InodeNo, InodeSummary>,
+    nodes: Table<SegmentNo, InodeSummary>,
     /// The owner of each allocated extent.
-    extents: BTreeMap<Extent, InodeNo>,
-    /// The extents of each directory, indexed by trie depth.
-    directories: BTreeMap<InodeNo, Vec<Option<Extent>>>,
+    extents: Table<(SegmentNo, Offset), InodeNo>,
+    directories: BTreeMap<InodeNo, DirectorySummary>,
     pending: xattrs::Pending,
     charges: quotas::Charges,
 }
@@ -262,8 +281,8 @@ pub(super) async fn check_through(
         locks: QuiesceLocks::new(locks),
         key,
         report: Report::default(),
-        nodes: BTreeMap::new(),
-        extents: BTreeMap::new(),
+        nodes: Table::new(),
+        extents: Table::new(),
         directories: BTreeMap::new(),
         pending: xattrs::Pending::default(),
         charges: quotas::Charges::default(),
@@ -306,6 +325,10 @@ impl Check<'_> {
         let capacity = MAX_FINDINGS - self.report.findings.len();
         self.report.findings.extend(others.into_iter().take(capacity));
         Ok(())
+    }
+
+    fn node_mut(&mut self, ino: InodeNo) -> Option<&mut InodeSummary> {
+        self.nodes.get_mut(inode_bit(ino)?)
     }
 }
 

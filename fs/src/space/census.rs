@@ -4,8 +4,7 @@
 use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
 use blockstore::{Offset, PAGE, VirtualDisk};
-use tokio::sync::Mutex;
-use world::Time;
+use world::{Time, watch};
 
 use crate::{
     cache::state::{Cache, entry::Content},
@@ -19,10 +18,13 @@ use crate::{
     },
 };
 
-/// How long to wait for the bitmaps.
-const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a count is reused.
-const COUNT_LIFETIME: Duration = Duration::from_secs(1);
+/// How long `statfs` waits for a count, and how long the count may continue afterwards.
+const COUNT_WAIT: Duration = Duration::from_secs(1);
+const COUNT_TIMEOUT: Duration = Duration::from_secs(120);
+/// A count is reused for this long for each segment in use, so that counting takes the same small share
+/// of the disks in a volume of any size.
+const LIFETIME_PER_SEGMENT: Duration = Duration::from_millis(100);
+const MIN_LIFETIME: Duration = Duration::from_secs(1);
 /// The segments whose bitmaps are read with one request.
 const SEGMENTS_PER_READ: u32 = 128;
 
@@ -37,6 +39,8 @@ pub(crate) struct Maps {
 #[derive(Default)]
 struct InodeCounts {
     valid_until: Time,
+    /// When the running count began.
+    running_since: Option<Time>,
     /// Inodes in use, by bitmap address.
     by_bitmap: BTreeMap<Offset, u32>,
 }
@@ -91,43 +95,70 @@ impl Walk {
 /// Counts the inodes in use, for `statfs`.
 pub(crate) struct InodeCensus {
     ctx: Arc<Context>,
-    /// The last count. Held while the inodes are counted again.
-    counts: Mutex<InodeCounts>,
+    counts: watch::Sender<InodeCounts>,
 }
 
 impl InodeCensus {
     pub(crate) fn new(ctx: &Arc<Context>) -> Arc<Self> {
-        Arc::new(Self { ctx: Arc::clone(ctx), counts: Mutex::default() })
+        Arc::new(Self { ctx: Arc::clone(ctx), counts: watch::Sender::default() })
     }
 
-    pub(crate) async fn inodes_in_use(&self) -> u64 {
-        let mut counts = self.counts.lock().await;
-        let now = self.ctx.world.clock.now();
-        if now >= counts.valid_until {
-            match self
-                .ctx
-                .with_deadline(now + COUNT_TIMEOUT, "the virtual disk", self.count_inodes())
-                .await
-            {
-                Ok(by_bitmap) => counts.by_bitmap = by_bitmap,
-                Err(error) => tracing::debug!(%error, "cannot count inodes"),
-            }
-            counts.valid_until = self.ctx.world.clock.now() + COUNT_LIFETIME;
+    pub(crate) async fn inodes_in_use(self: &Arc<Self>) -> u64 {
+        let (world, now) = (&self.ctx.world, self.ctx.world.clock.now());
+        let is_due = self.counts.send_if_modified(|counts| {
+            let is_due = counts.running_since.is_none() && now >= counts.valid_until;
+            counts.running_since = counts.running_since.or(is_due.then_some(now));
+            is_due
+        });
+        if is_due {
+            let (census, disk) = (Arc::downgrade(self), Arc::clone(&self.ctx.disk));
+            let own = world.clone();
+            world.spawn("inode count", async move {
+                let counted = own.until(now + COUNT_TIMEOUT, count_inodes(&*disk)).await;
+                if let Some(census) = census.upgrade() {
+                    census.finish(counted.ok().and_then(Result::ok));
+                }
+            });
         }
-        counts.by_bitmap.extend(cached_inode_counts(&self.ctx.state.lock().cache));
-        counts.by_bitmap.values().copied().map(u64::from).sum()
+        let running_since = self.counts.borrow().running_since;
+        if let Some(since) = running_since {
+            let mut counts = self.counts.subscribe();
+            let ended = async { counts.wait_for(|it| it.running_since.is_none()).await.is_ok() };
+            // The last count is good enough.
+            let _ = world.until(since + COUNT_WAIT, ended).await;
+        }
+        let cached: Vec<_> = cached_inode_counts(&self.ctx.state.lock().cache).collect();
+        self.counts.send_modify(|counts| counts.by_bitmap.extend(cached));
+        self.counts.borrow().by_bitmap.values().copied().map(u64::from).sum()
     }
 
-    async fn count_inodes(&self) -> Result<BTreeMap<Offset, u32>, Error> {
-        let mut walk = Walk::default();
-        let mut counts = BTreeMap::new();
-        while walk.ahead().is_some() {
-            // Damaged bitmaps are skipped here and reported by fsck.
-            let count = |maps: Maps| Some((maps.segment.inode_map(), maps.inodes.ok()?.count()));
-            counts.extend(walk.read(&*self.ctx.disk).await?.into_iter().filter_map(count));
-        }
-        Ok(counts)
+    fn finish(&self, counted: Option<BTreeMap<Offset, u32>>) {
+        self.counts.send_modify(|counts| {
+            counts.by_bitmap = counted.unwrap_or_else(|| std::mem::take(&mut counts.by_bitmap));
+            let lifetime = MIN_LIFETIME.max(LIFETIME_PER_SEGMENT * counts.by_bitmap.len() as u32);
+            (counts.valid_until, counts.running_since) =
+                (self.ctx.world.clock.now() + lifetime, None);
+        });
     }
+}
+
+/// The inodes in use by the address of their bitmap, as far as they are on `disk`.
+async fn count_inodes(disk: &dyn VirtualDisk) -> Result<BTreeMap<Offset, u32>, Error> {
+    let (mut walk, mut counts) = (Walk::default(), BTreeMap::new());
+    while walk.ahead().is_some() {
+        // Damaged bitmaps are skipped here and reported by fsck.
+        let count = |maps: Maps| Some((maps.segment.inode_map(), maps.inodes.ok()?.count()));
+        counts.extend(walk.read(disk).await?.into_iter().filter_map(count));
+    }
+    Ok(counts)
+}
+
+/// About how many inodes the volume on `disk` has. Takes no lock.
+///
+/// # Errors
+/// If the disk fails.
+pub async fn inodes_on(disk: &dyn VirtualDisk) -> Result<u64, Error> {
+    Ok(count_inodes(disk).await?.into_values().map(u64::from).sum())
 }
 
 /// The number of inodes in use according to each cached inode bitmap.

@@ -23,6 +23,7 @@ mod forfeiture;
 mod format;
 mod fsck;
 mod full_servers;
+mod growth;
 mod handover;
 mod holes;
 mod loans;

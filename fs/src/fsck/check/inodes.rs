@@ -2,7 +2,7 @@
 
 use blockstore::Offset;
 
-use super::{Check, Finding, InodeSummary};
+use super::{Check, DirectorySummary, Finding, InodeSummary, extent_bit};
 use crate::{
     error::Error,
     layout::{
@@ -92,16 +92,8 @@ impl Check<'_> {
         self.record_extents(ino, &inode, kind);
         self.pending.add(ino, &inode);
         self.charges.add(ino, &inode);
-        let node = InodeSummary {
-            kind,
-            links: inode.links,
-            parent: inode.parent,
-            orphan,
-            names: 0,
-            subdirectories: 0,
-            named_in: None,
-        };
-        self.nodes.insert(ino, node);
+        let node = InodeSummary { kind: Some(kind), links: inode.links, orphan, names: 0 };
+        self.nodes.insert((ino.segment(), ino.index()), node);
     }
 
     fn count(&mut self, inode: &Inode, kind: FileType, orphan: bool) {
@@ -122,7 +114,7 @@ impl Check<'_> {
         let mut by_depth = Vec::new();
         for (index, run) in inode.extents() {
             self.report.counts.runs += 1;
-            if let Some(one) = self.extents.insert(run, ino) {
+            if let Some(one) = self.extents.insert(extent_bit(run), ino) {
                 self.report.add(Finding::RunTwice { run, one, other: ino });
             }
             if kind == FileType::Directory {
@@ -133,12 +125,14 @@ impl Check<'_> {
             }
         }
         for run in inode.xattr_extents() {
-            if let Some(one) = self.extents.insert(run, ino) {
+            if let Some(one) = self.extents.insert(extent_bit(run), ino) {
                 self.report.add(Finding::RunTwice { run, one, other: ino });
             }
         }
         if kind == FileType::Directory {
-            self.directories.insert(ino, by_depth);
+            let (parent, extents) = (inode.parent, by_depth.into());
+            let directory = DirectorySummary { parent, subdirectories: 0, named_in: None, extents };
+            self.directories.insert(ino, directory);
         }
     }
 }

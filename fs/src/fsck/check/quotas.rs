@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use blockstore::{Offset, PAGE};
 
-use super::{Check, Finding};
+use super::{Check, Finding, inode_bit};
 use crate::{
     disk::slots,
     error::Error,
@@ -96,9 +96,9 @@ impl Check<'_> {
         directories: &BTreeMap<InodeNo, QuotaId>,
     ) {
         let record_of = |dir| records.get(directories.get(dir)?);
-        let is_named_directory =
-            |node: &super::InodeSummary| node.kind == FileType::Directory && !node.orphan;
-        for (ino, node) in self.nodes.iter().filter(|(_, node)| is_named_directory(node)) {
+        let is_named =
+            |ino| inode_bit(ino).and_then(|it| self.nodes.get(it)).is_some_and(|it| !it.orphan);
+        for (ino, node) in self.directories.iter().filter(|(ino, _)| is_named(**ino)) {
             let is_consistent = match (record_of(ino), record_of(&node.parent)) {
                 (Some(own), _) if own.root == *ino => true,
                 (Some(own), parent) => parent.is_some_and(|parent| parent.root == own.root),

@@ -2,7 +2,7 @@
 
 use blockstore::{Offset, PAGE};
 
-use super::{Check, Finding, inodes::segment};
+use super::{Check, Finding, extent_bit, inodes::segment};
 use crate::{
     error::Error,
     layout::{
@@ -22,8 +22,12 @@ const BITMAP_PAGES: u64 = 64;
 impl Check<'_> {
     /// Compares the extent bitmaps with the extents that the inode pass found.
     pub(super) async fn space(&mut self) -> Result<(), Error> {
-        let referenced_end =
-            self.extents.keys().map(|run| run.segment().get()).max().map_or(0, |last| last + 1);
+        let referenced_end = self
+            .extents
+            .bitmaps()
+            .map(|(segment, _)| segment.get())
+            .max()
+            .map_or(0, |last| last + 1);
         let mut at = 0;
         let mut blank = 0;
         while at < SEGMENTS && (at < referenced_end || blank < MAX_BLANK_SEGMENTS) {
@@ -65,15 +69,10 @@ impl Check<'_> {
         at: Offset,
         page: &[u8],
     ) -> bool {
-        let low = Extent::new(kind, class, segment, 0).expect("every class has a slot");
-        let owned: Vec<_> = self
-            .extents
-            .range(low..)
-            .take_while(|(run, _)| {
-                (run.kind(), run.class(), run.segment()) == (kind, class, segment)
-            })
-            .map(|(run, ino)| (*run, *ino))
-            .collect();
+        let owned = self.extents.values((segment, at));
+        let owned =
+            owned.filter_map(|(bit, ino)| Some((Extent::new(kind, class, segment, bit)?, *ino)));
+        let owned: Vec<_> = owned.collect();
         if owned.is_empty() && matches!(read_header(page), Ok(None)) {
             return false;
         }
@@ -86,7 +85,7 @@ impl Check<'_> {
         for bit in bits.ones() {
             match Extent::new(kind, class, segment, bit) {
                 None => self.report.add(Finding::NoSuchRun { at, bit }),
-                Some(run) if !self.extents.contains_key(&run) => {
+                Some(run) if self.extents.get(extent_bit(run)).is_none() => {
                     self.report.add(Finding::RunLost { run });
                 }
                 Some(_) => {}
