@@ -111,6 +111,7 @@ impl GroupVerifier {
                 return Ok(None);
             };
             self.enqueue(&inventories);
+            self.uncache_queue().await;
         }
         let listed: Vec<_> = self.queue.drain(..self.queue.len().min(BATCH_BLOCKS)).collect();
         let read = self.read_from_disk(listed.iter().map(|(block, _)| *block).collect()).await?;
@@ -149,13 +150,20 @@ impl GroupVerifier {
         }));
     }
 
+    /// A cached page would hide damage on the disk. Dropping the pages before each batch would also drop
+    /// what the kernel has read ahead, so that the disk would read everything twice.
+    async fn uncache_queue(&self) {
+        let store = Arc::clone(&self.context.store);
+        let blocks: Vec<_> = self.queue.iter().map(|(block, _)| *block).collect();
+        self.context.world.blocking(move || store.uncache(&blocks)).await;
+    }
+
     async fn read_from_disk(&self, blocks: Vec<BlockId>) -> Result<Vec<BlockContent>, Refusal> {
         let store = Arc::clone(&self.context.store);
         let read = self.context.world.blocking(move || {
-            // A cached page would hide damage on the disk, and caching all would evict useful ones.
-            store.uncache(&blocks);
             let read: Result<Vec<_>, StoreError> =
                 blocks.iter().map(|block| store.fetch(*block)).collect();
+            // Caching all that a scrub reads would evict useful pages.
             store.uncache(&blocks);
             read
         });
