@@ -58,7 +58,7 @@ mod reclaim;
 mod rocks;
 pub(crate) mod rows;
 mod slots;
-mod space;
+pub(crate) mod space;
 #[cfg(feature = "engine")]
 #[cfg(test)]
 mod tests;
@@ -173,6 +173,8 @@ struct EngineCore {
     index: Arc<dyn Index>,
     chunk_rows: chunk_rows::ChunkRows,
     files: Files,
+    /// See [`EngineOptions::metadata`].
+    metadata: &'static [std::ops::Range<u64>],
     marks: Marks,
     ballast: Ballast,
     /// Locked before `gate` and `state`.
@@ -256,7 +258,8 @@ impl Engine {
         let unusable = |error: std::io::Error| {
             StoreError::Unusable(format!("cannot use {}: {error}", config.dir.display()))
         };
-        let files = Files::open(world, &config.dir.join("extents")).map_err(unusable)?;
+        let files =
+            Files::open(world, &config.dir.join("extents"), dir.fast_half()).map_err(unusable)?;
         digests::upgrade(&*index)?;
         let mut slots = index::slots(&*index)?;
         if files.lacks_any(slots.used_units()) {
@@ -304,6 +307,7 @@ impl Engine {
             dir,
             index,
             files,
+            metadata: options.metadata,
             marks,
             slots: Mutex::new(slots),
             gate: RwLock::new(()),

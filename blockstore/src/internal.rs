@@ -6,6 +6,7 @@ pub use crate::credit::Credit;
 pub use crate::engine::{
     config::EngineOptions,
     halves::{half_in, missing_half, recorded_half},
+    space::compaction_room,
 };
 pub use crate::flow::{Direction, Flow};
 pub use crate::map::api::{MapReply, MapRequest};

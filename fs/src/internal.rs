@@ -10,7 +10,7 @@ pub use crate::{
     error::FileError,
     files::{FilePath, Handle, Links, Place, Removal, Target, View, is_outage},
     fsck::salvage::losses::find_incomplete_files,
-    layout::restore_evidence::RestoreEvidence,
+    layout::{geometry::METADATA_ADDRESSES, restore_evidence::RestoreEvidence},
     ops::{
         Changes, SETGID, SETUID, STICKY,
         acl::acl_of_mode,

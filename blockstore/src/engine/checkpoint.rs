@@ -188,12 +188,7 @@ impl Checkpointer {
         let relocate = stored & changed & !dirty.journaled != 0;
         let slot = match &old {
             Some(old) if !relocate => old.slot,
-            _ => {
-                let (core, placement) = (&*self.core, writes.placement(key, old.is_none())?);
-                let taken =
-                    core.slots.lock().take(&core.files, placement, || core.has_room_for_runs());
-                taken.map_err(|error| disk_error(&error))?
-            }
+            _ => self.take_slot(writes, key, old.is_none())?,
         };
         writes.last = Some((key.id, slot));
         writes.installed.extend(dirty.replaced.then_some(slot));
@@ -205,6 +200,24 @@ impl Checkpointer {
         }
         writes.batch.put(&rows::block_key(key), entry.encode());
         Ok(())
+    }
+
+    fn take_slot(
+        &self,
+        writes: &CheckpointWrites<'_>,
+        key: Key,
+        is_new: bool,
+    ) -> Result<Slot, StoreError> {
+        let core = &*self.core;
+        if core.metadata.iter().any(|offsets| offsets.contains(&(key.id.block * BLOCK)))
+            && let Some(slot) =
+                core.slots.lock().take_for_metadata(&core.files, || core.has_room_for_metadata())
+        {
+            return Ok(slot);
+        }
+        let placement = writes.placement(key, is_new)?;
+        let taken = core.slots.lock().take(&core.files, placement, || core.has_room_for_runs());
+        taken.map_err(|error| disk_error(&error))
     }
 
     /// Writes `changed` to the slot of `entry`, and records their checksums there. Copies the entry's

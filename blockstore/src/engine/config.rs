@@ -1,6 +1,6 @@
 //! The configuration of the storage engine.
 
-use std::path::PathBuf;
+use std::{ops::Range, path::PathBuf};
 
 use crate::ids::ServerId;
 
@@ -54,4 +54,6 @@ pub struct EngineOptions {
     pub index_cache: Option<u64>,
     /// Where the index and the journals should be, if not in the data directory. Opening moves them.
     pub fast_half: Option<PathBuf>,
+    /// The offsets, in any volume, whose new blocks go to the fast half while that has room.
+    pub metadata: &'static [Range<u64>],
 }

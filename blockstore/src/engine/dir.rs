@@ -24,12 +24,13 @@ use crate::{
 };
 
 /// The names that a block server creates in its directory.
-const ENTRIES: [&str; 23] = [
+const ENTRIES: [&str; 24] = [
     ballast::NAME,
     "clean",
     "clean.new",
     "commits",
     "extents",
+    super::files::METADATA_DIR,
     halves::RECORD,
     "fast.new",
     "format",
@@ -198,7 +199,8 @@ impl Dir {
         dir.move_half(world, config, wanted_half)?;
         dir.was_clean =
             disk.exists(&dir.path.join("clean")) || !disk.exists(&dir.index_dir().join("index"));
-        dir.used_files = [dir.path.join("extents"), dir.index_dir().join("journals")]
+        let metadata = dir.index_dir().join(super::files::METADATA_DIR);
+        dir.used_files = [dir.path.join("extents"), metadata, dir.index_dir().join("journals")]
             .map(UsedFiles::watch)
             .into();
         Ok(dir)

@@ -15,7 +15,7 @@ use world::{OpenMode, World, buffer::concatenate};
 
 use super::{
     handles::{Handle, HandleCache},
-    rows::{Slot, UNIT_SLOTS},
+    rows::{FIRST_METADATA_UNIT, Slot, UNIT_SLOTS},
 };
 use crate::bug::{self, Bug};
 use crate::disk::BLOCK;
@@ -23,6 +23,9 @@ use crate::disk::BLOCK;
 /// Units per extent file: 1 GiB.
 pub(super) const FILE_UNITS: u32 = 64;
 const FILE_SLOTS: u64 = FILE_UNITS as u64 * UNIT_SLOTS;
+/// The directory of the extent files that lie beside the index.
+pub(super) const METADATA_DIR: &str = "extents.metadata";
+const FIRST_METADATA_FILE: u64 = (FIRST_METADATA_UNIT / FILE_UNITS) as u64;
 /// Write-back of a write of this size starts at once, so that the device works while the next
 /// write is copied. Smaller writes are left to the sync, which sends them together.
 const EARLY_WRITEBACK_BYTES: u64 = 4 * BLOCK;
@@ -57,6 +60,7 @@ pub(crate) enum ReadMode {
 pub(crate) struct Files {
     world: World,
     dir: PathBuf,
+    metadata_dir: PathBuf,
     handles: HandleCache,
     /// The files that have existed in this run. An empty replacement would hide their loss.
     seen: Mutex<BTreeSet<u64>>,
@@ -68,8 +72,14 @@ pub(crate) struct Files {
 }
 
 impl Files {
-    pub(crate) fn open(world: &World, dir: &Path) -> io::Result<Self> {
+    pub(crate) fn open(world: &World, dir: &Path, fast_half: Option<&Path>) -> io::Result<Self> {
+        let metadata_dir = fast_half
+            .map_or_else(|| dir.with_file_name(METADATA_DIR), |half| half.join(METADATA_DIR));
         world.disk.create_dir_all(dir)?;
+        if fast_half.is_some() {
+            world.disk.create_dir_all(&metadata_dir)?;
+            world.disk.sync_dir(&metadata_dir)?;
+        }
         // A killed process may have created a file without syncing the directory.
         if !bug::is_enabled(Bug::FoundExtentUnsynced) {
             world.disk.sync_dir(dir)?;
@@ -80,6 +90,7 @@ impl Files {
         Ok(Self {
             world: world.clone(),
             dir: dir.to_owned(),
+            metadata_dir,
             handles,
             seen: Mutex::default(),
             direct_reads,
@@ -92,12 +103,18 @@ impl Files {
         Duration::from_micros(self.work.load(Relaxed))
     }
 
-    fn count_work(&self, bytes: u64) {
-        self.work.fetch_add(SEEK_MICROSECONDS + bytes / BYTES_PER_MICROSECOND, Relaxed);
+    fn count_work(&self, number: u64, bytes: u64) {
+        if number < FIRST_METADATA_FILE {
+            self.work.fetch_add(SEEK_MICROSECONDS + bytes / BYTES_PER_MICROSECOND, Relaxed);
+        }
+    }
+
+    fn dir_of(&self, number: u64) -> &Path {
+        if number < FIRST_METADATA_FILE { &self.dir } else { &self.metadata_dir }
     }
 
     fn path(&self, number: u64) -> PathBuf {
-        self.dir.join(format!("{number:08}"))
+        self.dir_of(number).join(format!("{number:08}"))
     }
 
     /// Whether the file of one of `units` is missing.
@@ -119,7 +136,7 @@ impl Files {
             let file = match disk.open(&path, OpenMode::Write) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound && is_new => {
                     let file = disk.open(&path, OpenMode::Create)?;
-                    disk.sync_dir(&self.dir)?;
+                    disk.sync_dir(self.dir_of(number))?;
                     file
                 }
                 opened => opened?,
@@ -155,7 +172,7 @@ impl Files {
             && remembered.load(Relaxed) != slot.0 + 1
             && file.is_uncached(offset, buffer.len() as u64);
         if mode == ReadMode::Disk {
-            self.count_work(buffer.len() as u64);
+            self.count_work(number, buffer.len() as u64);
         }
         match mode {
             ReadMode::Disk if is_direct => {
@@ -244,7 +261,7 @@ impl<'a> Writer<'a> {
         let parts: Vec<&[u8]> = pages.iter().map(|page| &page[..]).collect();
         let offset = offset_of(slot) + within;
         let length = parts.iter().map(|part| part.len() as u64).sum();
-        self.files.count_work(length);
+        self.files.count_work(number, length);
         if length >= DIRECT_WRITE_BYTES {
             self.direct_bytes += length;
             return file.write_direct_at(&parts, offset);

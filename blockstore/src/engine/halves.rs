@@ -1,4 +1,5 @@
-//! A server's *fast half*: a directory on another device for its index and its journals.
+//! A server's *fast half*: a directory on another device for its index, its journals and the
+//! blocks of metadata.
 //!
 //! The file `fast` in the data directory says where that is, and what its file `owner` must contain.
 //! Neither half is of any use without the other. Both have the stamp of the volume map, so that an old
@@ -13,14 +14,15 @@ use std::{
 use serde::{Deserialize, Serialize};
 use world::{Disk, File, OpenMode, World};
 
-use super::{DiskLabel, ballast};
+use super::{DiskLabel, ballast, files::METADATA_DIR};
 use crate::{ids::ServerId, protocol::map_file};
 
 pub(super) const RECORD: &str = "fast";
 pub(super) const LABEL: &str = "owner";
 pub(super) const STAMP: &str = "map";
 /// What is in the fast half if there is one, and otherwise in the data directory.
-const MOVED: [&str; 5] = ["index", "index.damaged", "journal.0", "journal.1", "journals"];
+const MOVED: [&str; 6] =
+    [METADATA_DIR, "index", "index.damaged", "journal.0", "journal.1", "journals"];
 const COPY_BYTES: u64 = 4 << 20;
 
 /// The contents of [`RECORD`].

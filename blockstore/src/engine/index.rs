@@ -68,9 +68,7 @@ pub(crate) fn slots(index: &dyn Index) -> Result<Slots, StoreError> {
     let (first, last) = (rows::unit_key(0), rows::unit_key(u32::MAX));
     index.each(&first, &last, &mut |key, value| {
         let Some((unit, bits)) = rows::unit_of(key, value) else { return false };
-        // Rows come in order. A unit without a row is free.
-        units.resize(unit as usize, [0; 4]);
-        units.push(bits);
+        units.push((unit, bits));
         true
     })?;
     Ok(Slots::new(units))

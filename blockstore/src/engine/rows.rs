@@ -17,6 +17,8 @@ const ENTRY_FORMAT: u8 = 2;
 
 /// Slots per unit. Extent files grow by one unit, and each unit has one bitmap row.
 pub(crate) const UNIT_SLOTS: u64 = 256;
+/// The units from this one on lie beside the index, and hold metadata.
+pub(super) const FIRST_METADATA_UNIT: u32 = 1 << 31;
 
 /// A 64 KiB slot, numbered across all extent files.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]

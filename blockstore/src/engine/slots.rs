@@ -14,6 +14,7 @@
 //! allocated while the disk has room, or the host would build the next runs from the gaps.
 
 mod bitmap;
+mod metadata;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,9 +26,10 @@ pub(super) use self::bitmap::RUN_SLOTS;
 use self::bitmap::{
     Bitmap, EMPTY, FULL, bit_of, count, lowest, ranges, union, unit_of, whole_runs, without,
 };
+use self::metadata::MetadataSlots;
 use super::{
     files::{FILE_UNITS, Files},
-    rows::{Slot, UNIT_SLOTS},
+    rows::{FIRST_METADATA_UNIT, Slot, UNIT_SLOTS},
 };
 
 /// Spare slots that are never returned to the host: 16 MiB.
@@ -48,6 +50,7 @@ pub(crate) struct Slots {
     with_spare_run: BTreeSet<u32>,
     with_fragments: BTreeSet<u32>,
     with_run_of_holes: BTreeSet<u32>,
+    metadata: MetadataSlots,
     /// Units whose bitmap row must be written.
     touched: BTreeSet<u32>,
     /// Slots that the running checkpoint frees.
@@ -108,9 +111,18 @@ pub(super) struct Punch {
 }
 
 impl Slots {
-    /// Creates the allocator from the bitmap of each unit.
-    pub(crate) fn new(units: Vec<Bitmap>) -> Self {
-        let mut slots = Self { used: units.iter().map(count).sum(), units, ..Self::default() };
+    /// Creates the allocator from the bitmaps of the units, in order. A unit without one is free.
+    pub(crate) fn new(rows: Vec<(u32, Bitmap)>) -> Self {
+        let mut slots = Self::default();
+        for (unit, taken) in rows {
+            slots.used += count(&taken);
+            if unit >= FIRST_METADATA_UNIT {
+                slots.metadata.set_taken(unit, taken);
+            } else {
+                slots.units.resize(unit as usize, EMPTY);
+                slots.units.push(taken);
+            }
+        }
         for unit in 0..slots.units.len() as u32 {
             slots.set_sparse(unit, slots.holes(unit) != EMPTY);
         }
@@ -119,7 +131,8 @@ impl Slots {
 
     /// The units that have a taken slot, in order.
     pub(super) fn used_units(&self) -> impl Iterator<Item = u32> {
-        (0..).zip(&self.units).filter(|(_, bits)| **bits != EMPTY).map(|(unit, _)| unit)
+        let of_disk = (0..).zip(&self.units).filter(|(_, bits)| **bits != EMPTY);
+        of_disk.map(|(unit, _)| unit).chain(self.metadata.used_units())
     }
 
     /// Makes all free slots spare, for a disk that cannot punch holes.
@@ -192,6 +205,22 @@ impl Slots {
         self.touched.insert(unit);
         self.used += 1;
         Ok(slot)
+    }
+
+    /// Takes a slot beside the index, if one is free or `may_grow` allows more.
+    pub(super) fn take_for_metadata(
+        &mut self,
+        files: &Files,
+        may_grow: impl FnOnce() -> bool,
+    ) -> Option<Slot> {
+        let slot = self.metadata.take(files, may_grow)?;
+        self.touched.insert(unit_of(slot));
+        self.used += 1;
+        Some(slot)
+    }
+
+    fn taken(&self, unit: u32) -> Bitmap {
+        self.units.get(unit as usize).copied().unwrap_or_else(|| self.metadata.taken(unit))
     }
 
     fn is_spare(&self, slot: Slot, scope: Scope) -> bool {
@@ -289,7 +318,7 @@ impl Slots {
     pub(crate) fn rows(&mut self) -> Vec<(u32, Bitmap)> {
         let mut rows: BTreeMap<u32, Bitmap> = std::mem::take(&mut self.touched)
             .into_iter()
-            .map(|unit| (unit, self.units[unit as usize]))
+            .map(|unit| (unit, self.taken(unit)))
             .collect();
         for slot in &self.freed {
             if let Some(bits) = rows.get_mut(&unit_of(*slot)) {
@@ -304,8 +333,12 @@ impl Slots {
         self.promised.running_checkpoint = 0;
         for slot in std::mem::take(&mut self.freed) {
             let (unit, bit) = (unit_of(slot), bit_of(slot));
-            self.units[unit as usize] = without(self.units[unit as usize], bit);
-            self.add_spare(unit, bit);
+            if unit >= FIRST_METADATA_UNIT {
+                self.metadata.release(slot);
+            } else {
+                self.units[unit as usize] = without(self.units[unit as usize], bit);
+                self.add_spare(unit, bit);
+            }
             self.used -= 1;
         }
     }

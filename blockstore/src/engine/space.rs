@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, io, path::Path};
 
 use world::{World, disk::Sharers};
 
-use super::{EngineConfig, EngineCore, index};
+use super::{EngineConfig, EngineCore, index, rows::UNIT_SLOTS};
 use crate::{
     disk::{BLOCK, Space},
     store::{Usage, overlay::Key},
@@ -19,8 +19,18 @@ const SCARCE_DIVISOR: u64 = 32;
 const SCARCE_FACTOR: u64 = 16;
 /// A byte on the fast half indexes this many of data, with room for a compaction.
 const INDEXED_BYTES: u64 = 256;
-/// What the fast half keeps free for the logs of its index, and for journals.
-const FAST_RESERVE: u64 = 128 << 20;
+/// What the fast half keeps free for the logs of its index and for journals, in multiples of the dirty
+/// limit.
+const FAST_RESERVE_FACTOR: u64 = 4;
+
+/// The most that the compactions of an index need at a time, whatever its size.
+const MAX_COMPACTION_BYTES: u64 = 4 << 30;
+
+/// The free space that the index of a disk of this size needs for its compactions. No part of the API.
+#[must_use]
+pub fn compaction_room(disk_bytes: u64) -> u64 {
+    (disk_bytes / 1024).min(MAX_COMPACTION_BYTES)
+}
 
 /// Registers this server among those of its cluster on the same file system.
 pub(super) fn join_sharers(
@@ -29,6 +39,8 @@ pub(super) fn join_sharers(
     dir: &Path,
 ) -> Option<Box<dyn Sharers>> {
     let group = (0..4).fold(0, |group, word| group ^ (config.cluster >> (32 * word)) as u32);
+    // Fast halves count apart, in case they are on the file system of a disk.
+    let group = if dir == config.dir { group } else { !group };
     let member = (config.server.0 ^ (config.server.0 >> 32)) as u32;
     let joined = world.disk.share(dir, group, member);
     if let Err(error) = &joined
@@ -89,6 +101,16 @@ impl EngineCore {
         self.has_free_space(2)
     }
 
+    /// Whether metadata may take more of the fast half. It gets only what the index cannot need, even
+    /// if the disk fills up. The half may also be on the disk's own file system.
+    pub(super) fn has_room_for_metadata(&self) -> bool {
+        let disk = self.world.disk.space(&self.config.dir).unwrap_or_default();
+        let indexable = self.indexable_bytes() / self.servers_beside_index();
+        self.dir.fast_half().is_some()
+            && indexable >= disk.free + UNIT_SLOTS * BLOCK * INDEXED_BYTES
+            && self.has_room_for_runs()
+    }
+
     fn has_free_space(&self, times_scarce: u64) -> bool {
         let disk = self.world.disk.space(&self.config.dir).unwrap_or_default();
         let scarce = (disk.total / SCARCE_DIVISOR).max(self.config.dirty_limit * SCARCE_FACTOR);
@@ -109,7 +131,10 @@ impl EngineCore {
     fn indexable_bytes(&self) -> u64 {
         self.dir.fast_half().map_or(u64::MAX, |half| {
             let free = self.world.disk.space(half).unwrap_or_default().free;
-            free.saturating_sub(FAST_RESERVE).saturating_mul(INDEXED_BYTES)
+            let disk = self.world.disk.space(&self.config.dir).unwrap_or_default();
+            let reserve =
+                compaction_room(disk.total).max(self.config.dirty_limit * FAST_RESERVE_FACTOR);
+            free.saturating_sub(reserve).saturating_mul(INDEXED_BYTES)
         })
     }
 

@@ -9,6 +9,7 @@ mod departures;
 mod disaster;
 mod disk_commands;
 mod disks;
+mod fast;
 mod machines;
 mod migration;
 mod notifications;

@@ -112,6 +112,10 @@ pub(crate) const TRUNCATION_LISTS: Offset = Offset(1 << 20);
 pub const RESTORE_RECORD: Offset = Offset(127 << REGION_BITS);
 /// The addresses of all inodes.
 pub(crate) const INODE_REGION: Range<u64> = INODES..INODES + SEGMENTS as u64 * INODES_STRIDE;
+/// The addresses of bitmaps and inodes, and those of metadata extents. No part of the API.
+#[doc(hidden)]
+pub const METADATA_ADDRESSES: &[Range<u64>] =
+    &[INODE_MAPS..INODE_REGION.end, 64 << REGION_BITS..(65 + MAX_CLASS as u64) << REGION_BITS];
 
 /// An allocation segment, of inodes or of space.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]

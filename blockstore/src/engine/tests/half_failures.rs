@@ -65,7 +65,7 @@ fn extent_file_that_was_seen_is_not_created_again() {
     on_runtime(|world, dir| {
         let file = dir.join("00000000");
         std::fs::write(&file, b"").unwrap();
-        let files = Files::open(world, dir).unwrap();
+        let files = Files::open(world, dir, None).unwrap();
         assert!(!files.lacks_any([0].into_iter()));
         std::fs::remove_file(&file).unwrap();
         assert!(files.allocated(0).is_err() && !file.exists());

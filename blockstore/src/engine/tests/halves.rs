@@ -7,7 +7,10 @@ use std::{
 
 use world::testing::Operation;
 
-use super::{host::Host, *};
+use super::{
+    host::{Host, METADATA},
+    *,
+};
 use crate::{
     protocol::{chain_record::ChainRecord, identity::Stamp, map_file},
     store::SCRUB_REQUIRED,
@@ -23,8 +26,9 @@ fn stamp(version: u64) -> Vec<u8> {
     map_file::encode(Stamp { map: 1, epoch: 1, version }, &chains.unwrap()).into_bytes()
 }
 
-/// Commits a block to the index and a page to the journal.
+/// Commits two blocks to the index and a page to the journal.
 fn store(engine: &Engine, round: u64) {
+    write(engine, METADATA, &pattern(BLOCK, 7), 2 * round);
     write(engine, 0, &pattern(BLOCK, round as u8), 2 * round);
     commit(engine);
     write(engine, CHUNK, &pattern(PAGE, round as u8), 2 * round + 1);
@@ -64,6 +68,7 @@ fn move_that_ends_at_any_step_loses_nothing() {
                 let engine = open_at(&host, world, &root, wanted).unwrap();
                 assert_eq!(read(&engine, 0, BLOCK as usize), pattern(BLOCK, 1), "{steps}");
                 assert_eq!(read(&engine, CHUNK, PAGE as usize), pattern(PAGE, 1), "{steps}");
+                assert_eq!(read(&engine, METADATA, BLOCK as usize), pattern(BLOCK, 7), "{steps}");
                 assert_eq!((engine.map_stamp(), engine.was_clean()), (Ok(Some(stamp(1))), false));
                 assert_eq!(engine.fast_half().is_none(), wanted.is_empty());
                 assert_eq!(root.join("disk/index").exists(), wanted.is_empty());
@@ -127,12 +132,68 @@ fn old_image_of_either_half_counts_as_old_and_is_scrubbed() {
 fn server_offers_no_more_than_its_half_can_index() {
     on_runtime(|world, dir| {
         let host = Host::default();
-        let engine = open_at(&host, world, dir, "ssd").unwrap();
+        // Servers of the same cluster in other tests would share the space.
+        let cluster = u128::from(std::process::id()) << 8 | 128;
+        let config = EngineConfig { cluster, ..settings(&dir.join("disk")) };
+        let engine = host.open_with(world, config, Some(dir.join("ssd"))).unwrap();
         // Both devices report this space.
-        for (free_mib, usable_mib) in [(1000, 1000), (128, 0)] {
-            host.disk.set_space(world::disk::Space { total: 1 << 40, free: free_mib << 20 });
+        for (total, free_mib, usable_mib) in
+            [(1 << 36, 1000, 1000), (1 << 36, 128, 0), (1 << 40, 1000, 0), (1 << 50, 5000, 5000)]
+        {
+            host.disk.set_space(world::disk::Space { total, free: free_mib << 20 });
             let free = [engine.usage().space.free, engine.offer(0).free];
             assert_eq!(free, [usable_mib << 20; 2]);
         }
+    });
+}
+
+#[test]
+fn metadata_is_on_the_half_while_that_has_room_and_its_slots_are_reused() {
+    on_runtime(|world, dir| {
+        let host = Host::default();
+        let space = |total, free| host.disk.set_space(world::disk::Space { total, free });
+        let store_all = |engine: &Engine, round: u64| {
+            for block in 0..300 {
+                let bytes = pattern(BLOCK, (round + block) as u8);
+                write(engine, METADATA + block * BLOCK, &bytes, round * 300 + block);
+                if block % 50 == 49 {
+                    commit(engine);
+                }
+            }
+        };
+        let reads_of_disk = |engine: &Engine, round: u64| {
+            let is_on_disk = |block: &u64| {
+                let before = host.extents.reads.load(SeqCst);
+                let found = read(engine, METADATA + block * BLOCK, BLOCK as usize);
+                assert_eq!(found, pattern(BLOCK, (round + block) as u8));
+                host.extents.reads.load(SeqCst) > before
+            };
+            (0..300).filter(is_on_disk).count()
+        };
+        space(1 << 36, 1 << 35);
+        let engine = open_at(&host, world, dir, "ssd").unwrap();
+        write(&engine, METADATA, &pattern(BLOCK, 0), 1);
+        commit(&engine);
+        discard(&engine, METADATA, BLOCK, 2);
+        commit(&engine);
+        // The half keeps its first unit, and may get no other.
+        space(1 << 36, 140 << 20);
+        store_all(&engine, 1);
+        assert_eq!(reads_of_disk(&engine, 1), 300 - 256);
+
+        space(1 << 36, 1 << 35);
+        (2..6).for_each(|round| store_all(&engine, round));
+        drop(engine);
+        let file = dir.join("ssd/extents.metadata/33554432");
+        for place in ["ssd", "", "ssd"] {
+            let engine = open_at(&host, world, dir, place).unwrap();
+            assert_eq!((reads_of_disk(&engine, 5), engine.usage().slots), (0, 300));
+            assert_eq!(file.exists(), place == "ssd");
+        }
+        assert_eq!(std::fs::metadata(&file).unwrap().len(), 2 * 256 * BLOCK);
+
+        std::fs::remove_file(file).unwrap();
+        drop(open_at(&host, world, dir, "ssd").unwrap());
+        assert!(dir.join("disk").join(SCRUB_REQUIRED).exists());
     });
 }

@@ -15,6 +15,8 @@ use super::*;
 /// With this limit an engine keeps [`OPEN_FILES`] extent files open.
 const DESCRIPTOR_LIMIT: usize = 128;
 pub(super) const OPEN_FILES: usize = 8;
+/// The start of a chunk that counts as metadata.
+pub(super) const METADATA: u64 = 1 << 44;
 
 type Hook = Box<dyn FnOnce() + Send>;
 
@@ -64,7 +66,11 @@ impl Host {
         Engine::with_options(
             &world,
             config,
-            &EngineOptions { fast_half, index_cache: None },
+            &EngineOptions {
+                fast_half,
+                index_cache: None,
+                metadata: &[METADATA..METADATA + CHUNK, 1 << 50..1 << 51],
+            },
             index,
             CommitterMode::Stepped,
         )

@@ -5,7 +5,7 @@ use std::{os::unix::fs::MetadataExt as _, path::Path, sync::Arc, time::Duration}
 use blockstore::{
     engine::{Engine, EngineConfig},
     ids::ServerId,
-    internal::EngineOptions,
+    internal::{EngineOptions, compaction_room},
     protocol::{
         bulk::{BulkService, ConnectionPool},
         link::MapLink,
@@ -75,7 +75,11 @@ impl BlockServer {
         let engine_world = world.clone();
         let wanted = super::disk::fast_half(config);
         let index_cache = config.index_cache.map(|mib| mib << 20);
-        let options = EngineOptions { index_cache, fast_half: wanted.clone() };
+        let options = EngineOptions {
+            index_cache,
+            fast_half: wanted.clone(),
+            metadata: fs::internal::METADATA_ADDRESSES,
+        };
         let opened =
             world.blocking(move || Engine::open_with(&engine_world, settings, &options)).await;
         let engine = Arc::new(opened.or_fail(Kind::Failed, cannot)?);
@@ -95,7 +99,8 @@ impl BlockServer {
         // Bind before registering, because the map advertises the bound port.
         let listener = wire::listen(world, &endpoint.listen).await.or_fail(Kind::Failed, cannot)?;
         let address = endpoint.advertised(&listener.address());
-        let settings = ServerConfig::new(id, address.clone());
+        let mut settings = ServerConfig::new(id, address.clone());
+        settings.reserve = settings.reserve.max(compaction_room(store.usage().space.total));
         let server = Server::start(world, settings, store, link, Arc::new(block_pool.clone()))
             .await
             .or_fail(Kind::Failed, cannot)?;
