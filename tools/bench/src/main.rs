@@ -11,8 +11,10 @@ mod cluster;
 mod compare;
 mod data;
 mod disk;
+mod index;
 mod locks;
 mod measure;
+mod model_disk;
 mod network;
 mod postgres;
 mod raft_core;
@@ -57,6 +59,13 @@ enum Command {
     Locks(locks::Options),
     /// Measure the virtual disk: sequential and small I/O, read balance, rebuild and memory.
     Disk(disk::Options),
+    /// Count the seeks and the disk time of block servers on models of hard disks.
+    HardDisks(script::Options),
+    /// Serve such a model.
+    #[command(hide = true)]
+    ModelDisk(model_disk::Options),
+    /// Measure a block server whose index is as large as for 2 TB, without the data.
+    Index(index::Options),
     /// Measure a coordinator with many simulated block servers and mounts.
     Scale(scale::Options),
     /// Measure a coordinator with many real block servers and mounts.
@@ -116,6 +125,9 @@ fn run(command: Option<Command>) -> Result<ExitCode> {
         Command::Raft(options) => replication::run(&options),
         Command::Locks(options) => locks::run(&options),
         Command::Disk(options) => disk::run(&options),
+        Command::HardDisks(options) => script::run("hard-disk-numbers", &options),
+        Command::ModelDisk(options) => model_disk::run(&options),
+        Command::Index(options) => index::run(&options),
         Command::Scale(options) => scale::run(&options),
         Command::Capacity(options) => script::run("capacity-numbers", &options),
         Command::Failover(options) => script::run("failover-numbers", &options),
