@@ -218,7 +218,8 @@ fn claim(world: &World, owner: DiskLabel, path: &Path) -> io::Result<(FastHalf, 
 /// still lacks that half, so an interrupted call is repeated.
 pub(crate) fn abandon(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     remove(disk, dir, &[STAMP, "clean"])?;
-    remove(disk, dir, &[&MOVED[..], &["extents", "commits", "scrub", "scrub.required"]].concat())?;
+    let of_disk = ["extents", "commits", "lock", "scrub", "scrub.required"];
+    remove(disk, dir, &[&MOVED[..], &of_disk].concat())?;
     remove(disk, dir, &["format"])?;
     remove(disk, dir, &[RECORD])
 }

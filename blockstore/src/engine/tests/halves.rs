@@ -197,3 +197,20 @@ fn metadata_is_on_the_half_while_that_has_room_and_its_slots_are_reused() {
         assert!(dir.join("disk").join(SCRUB_REQUIRED).exists());
     });
 }
+
+#[test]
+fn disk_that_gives_up_its_half_starts_empty() {
+    for wanted in ["", "ssd", "new"] {
+        on_runtime(|world, dir| {
+            let host = Host::default();
+            let engine = open_at(&host, world, dir, "ssd").unwrap();
+            store(&engine, 1);
+            engine.probe();
+            drop(engine);
+            std::fs::remove_dir_all(dir.join("ssd")).unwrap();
+            super::super::halves::abandon(&*world.disk, &dir.join("disk")).unwrap();
+            let engine = open_at(&host, world, dir, wanted).unwrap();
+            assert_eq!((engine.usage().slots, engine.map_stamp()), (0, Ok(None)));
+        });
+    }
+}
