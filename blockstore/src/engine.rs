@@ -263,7 +263,8 @@ impl Engine {
         digests::upgrade(&*index)?;
         let mut slots = index::slots(&*index)?;
         if files.lacks_any(slots.used_units()) {
-            tracing::warn!(dir = ?config.dir, "an extent file is gone; a scrub repairs its blocks");
+            let fast_half = dir.fast_half();
+            tracing::warn!(dir = ?config.dir, ?fast_half, "an extent file is gone; a scrub repairs its blocks");
             dir.require_scrub(world)?;
         }
         if dir.can_punch {
@@ -342,8 +343,7 @@ impl Engine {
     pub fn collect_metrics(&self, into: &mut Snapshot) {
         into.set_histogram(&catalog::DISK_SYNC_DURATION, "journal", &self.core.journal_syncs);
         into.set_histogram(&catalog::DISK_SYNC_DURATION, "extents", &self.core.extent_syncs);
-        if let Some(half) = self.fast_half() {
-            let space = self.core.world.disk.space(half).unwrap_or_default();
+        if let Some((half, space)) = self.fast_half().zip(self.core.fast_space()) {
             into.set_labeled(&catalog::FAST_DISK_SIZE, &half.to_string_lossy(), space.total);
             into.set_labeled(&catalog::FAST_DISK_FREE, &half.to_string_lossy(), space.free);
         }

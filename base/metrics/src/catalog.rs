@@ -151,9 +151,9 @@ define! {
     DISK_STALL: Gauge "plumeria_disk_stall_seconds" {directory}
         "For how long the server has been waiting for a small sync of its disk.";
     FAST_DISK_SIZE: Gauge "plumeria_fast_disk_size_bytes" {directory}
-        "The size of the file system of a block server's fast half.";
+        "The size of the file system of a block server's fast half, without its reserve.";
     FAST_DISK_FREE: Gauge "plumeria_fast_disk_free_bytes" {directory}
-        "The free space of that file system.";
+        "The free space of that file system, without the reserve.";
     FAST_DISK_DEVICE: Gauge "plumeria_fast_disk_device" {directory}
         "Its device number. The servers of a machine that have the same one fail together.";
     DISK_OUTDATED: Gauge "plumeria_disk_half_outdated" {directory}

@@ -129,12 +129,18 @@ impl EngineCore {
 
     /// How much more data the fast half can index, if there is one.
     fn indexable_bytes(&self) -> u64 {
-        self.dir.fast_half().map_or(u64::MAX, |half| {
-            let free = self.world.disk.space(half).unwrap_or_default().free;
-            let disk = self.world.disk.space(&self.config.dir).unwrap_or_default();
-            let reserve =
-                compaction_room(disk.total).max(self.config.dirty_limit * FAST_RESERVE_FACTOR);
-            free.saturating_sub(reserve).saturating_mul(INDEXED_BYTES)
+        self.fast_space().map_or(u64::MAX, |space| space.free.saturating_mul(INDEXED_BYTES))
+    }
+
+    /// The space of the fast half without its reserve.
+    pub(super) fn fast_space(&self) -> Option<Space> {
+        let half = self.world.disk.space(self.dir.fast_half()?).unwrap_or_default();
+        let disk = self.world.disk.space(&self.config.dir).unwrap_or_default();
+        let reserve =
+            compaction_room(disk.total).max(self.config.dirty_limit * FAST_RESERVE_FACTOR);
+        Some(Space {
+            total: half.total.saturating_sub(reserve),
+            free: half.free.saturating_sub(reserve),
         })
     }
 

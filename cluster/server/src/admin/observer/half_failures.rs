@@ -14,8 +14,8 @@ const MAX_STALL_SECONDS: f64 = 8.0;
 /// A coordinator should have this share of its disk free, within these limits in bytes.
 const MIN_FREE_SHARE: f64 = 0.03;
 const MIN_FREE_LIMITS: (u64, u64) = (64 << 20, 1 << 30);
-/// With less free space, a fast half takes no further rows.
-const FULL_FAST_HALF_BYTES: f64 = (144 << 20) as f64;
+/// With less free space beyond its reserve, a fast half limits its server.
+const FULL_FAST_HALF_BYTES: f64 = (16 << 20) as f64;
 
 /// Whether `server` runs, although the map keeps it out of its chains.
 pub(super) fn is_excluded(server: &Server, map: &MapStatus) -> bool {

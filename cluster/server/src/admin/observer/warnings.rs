@@ -73,6 +73,13 @@ fn damaged_disk(server: &Server, report: &Report, conditions: &Conditions) -> Op
         true => format!("run `plumeria disk replace {} --with PATH` on {place}", server.node),
         false => "replace the server".to_owned(),
     };
+    let (directory, replace) = match report.metrics.numbers(&catalog::FAST_DISK_SIZE).next() {
+        Some((fast, _)) => (
+            format!("{directory} or {fast}"),
+            format!("{replace}; if the SSD is at fault, move to another with `plumeria disk set`"),
+        ),
+        None => (directory.to_owned(), replace),
+    };
     let warning = Warning::new(
         "damage_repaired",
         &server.to_string(),
