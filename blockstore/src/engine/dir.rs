@@ -235,10 +235,11 @@ impl Dir {
     ) -> Result<(), StoreError> {
         let (disk, target) = (&*world.disk, to.unwrap_or(&self.path));
         if self.fast_half() != to {
-            let owner = DiskLabel {
+            let owner = halves::Owner {
                 cluster: config.cluster,
                 server: config.server,
                 directory: self.directory,
+                copy: random_id(world),
             };
             match halves::begin_move(world, (&self.path, owner), self.fast_half(), to) {
                 Ok(copy) => {

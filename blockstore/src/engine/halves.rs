@@ -14,7 +14,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 use world::{Disk, File, OpenMode, World};
 
-use super::{DiskLabel, ballast, files::METADATA_DIR};
+use super::{ballast, files::METADATA_DIR};
 use crate::{ids::ServerId, protocol::map_file};
 
 pub(super) const RECORD: &str = "fast";
@@ -31,6 +31,17 @@ pub(crate) struct Record {
     path: PathBuf,
     /// Differs after each move, so that a leftover copy does not pass for the half.
     label: String,
+}
+
+/// What the label of a new half says.
+#[derive(Clone, Copy)]
+pub(super) struct Owner {
+    pub(super) cluster: u128,
+    pub(super) server: ServerId,
+    /// The id of the data directory.
+    pub(super) directory: u128,
+    /// A random number for this move.
+    pub(super) copy: u128,
 }
 
 /// The half of `server` in a directory that several servers may share. No part of the API.
@@ -146,7 +157,7 @@ pub(super) fn older_stamp<'a>(
 /// `dir` itself. Nothing changes until [`Move::finish`].
 pub(super) fn begin_move<'a>(
     world: &World,
-    (dir, owner): (&'a Path, DiskLabel),
+    (dir, owner): (&'a Path, Owner),
     from: Option<&'a Path>,
     to: Option<&Path>,
 ) -> io::Result<Move<'a>> {
@@ -192,8 +203,8 @@ impl Move<'_> {
 }
 
 /// Makes `path` an empty half of `owner`. It may hold what an earlier disk of that server has left.
-fn claim(world: &World, owner: DiskLabel, path: &Path) -> io::Result<(FastHalf, Record)> {
-    let (disk, DiskLabel { cluster, server, directory }) = (&*world.disk, owner);
+fn claim(world: &World, owner: Owner, path: &Path) -> io::Result<(FastHalf, Record)> {
+    let (disk, Owner { cluster, server, directory, copy }) = (&*world.disk, owner);
     let server_lines = format!("plumeria fast half\ncluster {cluster:032x}\nserver {server}\n");
     let parent = path.parent().filter(|it| disk.exists(it));
     let parent = parent.ok_or_else(|| io::Error::other("the directory above it does not exist"))?;
@@ -207,7 +218,6 @@ fn claim(world: &World, owner: DiskLabel, path: &Path) -> io::Result<(FastHalf, 
     disk.create_private_dir(path, &[&MOVED[..], &[LABEL, STAMP, "lock", ballast::NAME]].concat())?;
     disk.sync_dir(parent)?;
     let half = FastHalf::lock(disk, path.to_owned())?;
-    let copy = super::dir::random_id(world);
     let label = format!("{server_lines}directory {directory:032x}\ncopy {copy:032x}\n");
     disk.replace(&path.join(LABEL), label.as_bytes())?;
     remove(disk, path, &MOVED)?;

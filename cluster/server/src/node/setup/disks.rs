@@ -164,7 +164,7 @@ impl<'a> Disks<'a> {
         }
         let id = self.place(&mut settings, &path).await?;
         if let Some(fast) = &fast {
-            fast::check(self.world, &self.dir, fast, &[&path])?;
+            preflight::check_fast(self.world, &self.dir, fast, &[&path])?;
         }
         let grant = Grant::Block(id);
         let address = settings.machine.address_of(&grant)?;
@@ -194,7 +194,7 @@ impl<'a> Disks<'a> {
     /// No part of the API.
     #[doc(hidden)]
     pub fn fast_half(&self, disk: &Disk) -> FastHalf {
-        FastHalf::of(self.world, &self.dir, disk)
+        FastHalf::of(self.world, &self.dir, disk.server, &disk.path)
     }
 
     /// Has the server of `disk` move its index and journals to `fast`, or back. No part of the API.
@@ -202,7 +202,7 @@ impl<'a> Disks<'a> {
     pub async fn set_fast(&self, disk: &Disk, fast: Option<&Path>) -> Outcome {
         let (fast, _lock) = (fast.map(plan::absolute).transpose()?, self.lock().await?);
         if let Some(fast) = &fast {
-            fast::check(self.world, &self.dir, fast, &[&disk.path])?;
+            preflight::check_fast(self.world, &self.dir, fast, &[&disk.path])?;
         }
         let (half, target) = (self.fast_half(disk), fast.as_ref().unwrap_or(&disk.path));
         let source = half.path.as_ref().unwrap_or(&disk.path);

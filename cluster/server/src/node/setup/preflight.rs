@@ -10,7 +10,7 @@ use std::{
 
 use blockstore::engine::DiskLabel;
 use client::failure::{Failure, Kind, OrFail as _, Outcome};
-use monitor::internal::Limitation;
+use monitor::{format::bytes, internal::Limitation};
 use nodes::{Machine, NodeDir, NodeSettings};
 use wire::auth::{Grant, GrantKind};
 use world::{Address, Listener, OpenMode, World};
@@ -19,6 +19,8 @@ use super::plan::Plan;
 
 /// The free space that a disk needs for a block server's journal, its reserve and some data.
 const MIN_FREE_BYTES: u64 = 512 << 20;
+/// The index of a full disk, and a compaction of it, take less than this fraction of the disk.
+const FAST_SIZE_DIVISOR: u64 = 200;
 /// The file with which a disk is tested.
 const PROBE_FILE: &str = ".plumeria-probe";
 const PROBE_BYTES: u64 = 1 << 20;
@@ -79,7 +81,7 @@ pub(super) async fn check_machine(
     if let Some(fast) = &plan.fast {
         let is_new = |disk: &&PathBuf| existing.is_none_or(|old| !old.disks.contains(disk));
         let new: Vec<&Path> = plan.present_disks().filter(is_new).map(PathBuf::as_path).collect();
-        super::fast::check(world, dir, fast, &new)?;
+        check_fast(world, dir, fast, &new)?;
     }
     let mut listeners = Listeners { addresses: Vec::new(), open: Vec::new() };
     // The ports do not depend on the node number.
@@ -151,6 +153,48 @@ pub(crate) fn check_disk(world: &World, disk: &Path) -> Outcome {
     check_file_system(world, disk)
 }
 
+/// Checks that `fast` can take the halves of the `new` disks, beside those that the node in `dir` has
+/// there. Creates it if necessary.
+pub(super) fn check_fast(world: &World, dir: &NodeDir, fast: &Path, new: &[&Path]) -> Outcome {
+    let shown = fast.display();
+    let settings = dir.settings()?;
+    let known: Vec<_> = settings.iter().flat_map(|it| it.block_servers()).collect();
+    let all = known.iter().map(|(_, disk)| *disk).chain(new.iter().copied());
+    if let Some(disk) = all.clone().find(|disk| fast.starts_with(disk)) {
+        let disk = disk.display();
+        return Err(Failure::usage(format!(
+            "--fast {shown} is inside the disk {disk}: pass a directory on an SSD"
+        )));
+    }
+    world.disk.create_dir_all(fast).or_fail(Kind::Failed, || format!("cannot create {shown}"))?;
+    check_file_system(world, fast)?;
+    warn_of_file_system(fast);
+    crate::node::ownership::give_empty_disk(dir, fast)?;
+
+    let device = |path: &Path| path.metadata().ok().map(|it| it.dev());
+    let is_sharing =
+        |id| super::fast::configured(dir, id).is_some_and(|it| device(&it) == device(fast));
+    let users = known.iter().filter(|(id, disk)| is_sharing(*id) && !new.contains(disk));
+    let disks = users.map(|(_, disk)| *disk).chain(new.iter().copied());
+    let size = |path: &Path| world.disk.space(path).map_or(0, |space| space.total);
+    let needed = disks.map(size).sum::<u64>() / FAST_SIZE_DIVISOR;
+    if size(fast) < needed {
+        return Err(Failure::usage(format!(
+            "{shown} has {}, but the indexes of its disks need 0.5% of their size, which is {}: use a \
+             larger SSD, or one for fewer disks",
+            bytes(size(fast)),
+            bytes(needed)
+        )));
+    }
+    if let Some(disk) = new.iter().find(|disk| device(disk) == device(fast)) {
+        tracing::warn!(
+            "{shown} and {} are on one file system; is the SSD mounted?",
+            disk.display()
+        );
+    }
+    Ok(())
+}
+
 /// Checks that a block server can write to the directory `disk`, and has some room there.
 pub(super) fn check_file_system(world: &World, disk: &Path) -> Outcome {
     let shown = disk.display();
@@ -158,8 +202,8 @@ pub(super) fn check_file_system(world: &World, disk: &Path) -> Outcome {
     if free < MIN_FREE_BYTES {
         return Err(Failure::usage(format!(
             "the disk {shown} has {} free, but a block server needs at least {}",
-            monitor::format::bytes(free),
-            monitor::format::bytes(MIN_FREE_BYTES)
+            bytes(free),
+            bytes(MIN_FREE_BYTES)
         )));
     }
     let probe = disk.join(PROBE_FILE);
