@@ -3,6 +3,7 @@
 use std::{
     fs,
     io::Write as _,
+    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     process::Command,
 };
@@ -108,10 +109,12 @@ fn fill_delete_and_refill_a_shared_disk(flags: &[&str]) -> (Cluster, SmallDisk, 
     // The servers preallocate the logs of their indexes and 16 MiB of slots with the first data.
     cluster.store("first", 4);
     eventually(|| {
-        let ballast =
-            |node| fs::metadata(disk.0.join(format!("block-{node}/ballast"))).unwrap().len();
-        let sizes = [11, 12, 13].map(ballast);
-        (sizes == [(64 << 20) / 3; 3]).then_some(()).ok_or(format!("the ballasts have {sizes:?}"))
+        // The first server shrinks its ballast. The file has its new size before it frees the space.
+        let ballast_mib = |node| {
+            fs::metadata(disk.0.join(format!("block-{node}/ballast"))).unwrap().blocks() / 2048
+        };
+        let sizes = [11, 12, 13].map(ballast_mib);
+        (sizes == [64 / 3; 3]).then_some(()).ok_or(format!("the ballasts have {sizes:?} MiB"))
     });
     let host_free = available_mib(&disk.0);
     // Three copies share what the reserve of 256 MiB leaves. The ballast is a part of that.
