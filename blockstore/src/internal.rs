@@ -5,7 +5,7 @@ use std::{io, path::Path, time::Duration};
 pub use crate::credit::Credit;
 pub use crate::engine::{
     config::EngineOptions,
-    halves::{half_in, missing_half, recorded_half},
+    halves::{MOVED as HALF_ENTRIES, half_in, missing_half, recorded_half},
     space::compaction_room,
 };
 pub use crate::flow::{Direction, Flow};

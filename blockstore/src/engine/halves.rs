@@ -20,8 +20,8 @@ use crate::{ids::ServerId, protocol::map_file};
 pub(super) const RECORD: &str = "fast";
 pub(super) const LABEL: &str = "owner";
 pub(super) const STAMP: &str = "map";
-/// What is in the fast half if there is one, and otherwise in the data directory.
-const MOVED: [&str; 6] =
+/// What is in the fast half if there is one, and otherwise in the data directory. No part of the API.
+pub const MOVED: [&str; 6] =
     [METADATA_DIR, "index", "index.damaged", "journal.0", "journal.1", "journals"];
 const COPY_BYTES: u64 = 4 << 20;
 

@@ -151,7 +151,8 @@ impl GroupVerifier {
     }
 
     /// A cached page would hide damage on the disk. Dropping the pages before each batch would also drop
-    /// what the kernel has read ahead, so that the disk would read everything twice.
+    /// what the kernel has read ahead, so that the disk would read everything twice. Pages that are written
+    /// after the listing are left to the next scrub.
     async fn uncache_queue(&self) {
         let store = Arc::clone(&self.context.store);
         let blocks: Vec<_> = self.queue.iter().map(|(block, _)| *block).collect();

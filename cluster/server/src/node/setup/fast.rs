@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use blockstore::{
     ids::ServerId,
-    internal::{half_in, missing_half, recorded_half},
+    internal::{HALF_ENTRIES, half_in, missing_half, recorded_half},
 };
 use client::{config, failure::Outcome};
 use nodes::NodeDir;
@@ -43,12 +43,15 @@ pub(crate) fn configured(dir: &NodeDir, server: NodeId) -> Option<PathBuf> {
 /// The bytes that a move of `half` copies.
 #[must_use]
 pub fn half_bytes(half: &Path) -> u64 {
-    let dirs = ["index", "journals", "extents.metadata"]
-        .into_iter()
-        .filter_map(|it| half.join(it).read_dir().ok());
-    let files = dirs.flatten().flatten().map(|entry| entry.path());
-    let files = files.chain(["journal.0", "journal.1"].map(|it| half.join(it)));
-    files.filter_map(|file| file.metadata().ok()).map(|it| it.len()).sum()
+    HALF_ENTRIES.iter().map(|name| bytes_in(&half.join(name))).sum()
+}
+
+/// The size of a file, or of the files in a directory.
+fn bytes_in(path: &Path) -> u64 {
+    match path.read_dir() {
+        Ok(entries) => entries.flatten().map(|entry| bytes_in(&entry.path())).sum(),
+        Err(_) => path.metadata().map_or(0, |file| file.len()),
+    }
 }
 
 /// Changes the key `fast` of `server`. The supervisor restarts the server, which then moves its half.
