@@ -14,11 +14,9 @@ fn halves_move_and_a_lost_ssd_costs_only_its_servers_copies() {
     let mut cluster = Machines::new();
     let [a, mnt, ssd, d1, d2, d3] =
         ["a", "mnt", "ssd", "d1", "d2", "d3"].map(|it| cluster.text(it));
-    assert_rejected(
-        &["init", &a, "--disk", &d1, "--fast", &format!("{d1}/x")],
-        2,
-        "inside the disk",
-    );
+    for (parent, problem) in [(&d1, "inside the disk"), (&ssd, "does not exist")] {
+        assert_rejected(&["init", &a, "--disk", &d1, "--fast", &format!("{parent}/x")], 2, problem);
+    }
     cluster.init("a", &["--no-worker", "--disk", &d1, "--disk", &d2, "--fast", &ssd]);
     cluster.start("a");
     cluster.run(&["disk", "add", &a, &d3, "--timeout", "2m"]);

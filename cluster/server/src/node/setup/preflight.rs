@@ -166,6 +166,13 @@ pub(super) fn check_fast(world: &World, dir: &NodeDir, fast: &Path, new: &[&Path
             "--fast {shown} is inside the disk {disk}: pass a directory on an SSD"
         )));
     }
+    // A mistyped path would put the index on the system's disk.
+    if let Some(parent) = fast.parent().filter(|it| !it.exists() && *it != dir.path()) {
+        let parent = parent.display();
+        return Err(Failure::usage(format!(
+            "--fast {shown} is in {parent}, which does not exist: check the path, and mount the SSD"
+        )));
+    }
     world.disk.create_dir_all(fast).or_fail(Kind::Failed, || format!("cannot create {shown}"))?;
     check_file_system(world, fast)?;
     warn_of_file_system(fast);
