@@ -150,6 +150,20 @@ fn deleted_space_returns_to_the_host() {
 }
 
 #[test]
+fn large_disk_reserves_room_for_compactions() {
+    let cluster = Cluster::new();
+    let _disk = SmallDisk::mount(cluster.path("data"), "3072g");
+    cluster.start(&[]);
+    // Three copies share what a reserve of 3 GiB leaves.
+    eventually(|| {
+        let stat = rustix::fs::statvfs(cluster.path("mnt")).unwrap();
+        let mib = (stat.f_blocks * stat.f_frsize) as usize / MIB;
+        (mib.abs_diff(1023 << 10) <= 16).then_some(()).ok_or(format!("df shows {mib} MiB"))
+    });
+    cluster.stop();
+}
+
+#[test]
 fn deleting_a_snapshot_frees_a_full_disk() {
     let cluster = Cluster::new();
     let _disk = SmallDisk::mount(cluster.path("data"), "540m");

@@ -97,3 +97,29 @@ fn faulty_half(report: &Report, directory: &str, fault: DiskFault) -> String {
         _ => format!("{directory} or {fast}"),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fault_names_the_half_that_has_it() {
+        for (fault, fast_free, older, named) in [
+            (DiskFault::Filled, None, None, "/disk"),
+            (DiskFault::Filled, Some(1_u64 << 30), None, "/disk"),
+            (DiskFault::Filled, Some(0), None, "/ssd"),
+            (DiskFault::Stalled(9), Some(0), None, "/disk or /ssd"),
+            (DiskFault::Unverified, Some(0), None, "/disk or /ssd"),
+            (DiskFault::Unverified, Some(0), Some("/disk"), "its older half /disk"),
+        ] {
+            let mut report = Report::default();
+            if let Some(free) = fast_free {
+                report.metrics.set_labeled(&catalog::FAST_DISK_FREE, "/ssd", free);
+            }
+            if let Some(half) = older {
+                report.metrics.set_labeled(&catalog::DISK_OUTDATED, half, 1);
+            }
+            assert_eq!(faulty_half(&report, "/disk", fault), named);
+        }
+    }
+}

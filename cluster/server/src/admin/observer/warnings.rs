@@ -164,7 +164,34 @@ fn wrong_clocks(times: BTreeMap<String, f64>, own: f64) -> Vec<Warning> {
 
 #[cfg(test)]
 mod tests {
-    use super::wrong_clocks;
+    use super::*;
+
+    #[test]
+    fn warnings_name_the_fast_half() {
+        let server = Server {
+            role: monitor::Role::Block,
+            node: 101,
+            address: String::new(),
+            domain: String::new(),
+            up: true,
+            state: String::new(),
+            storage: None,
+        };
+        let (mut report, conditions) = (Report::default(), Conditions::default());
+        let damage = |report: &Report| damaged_disk(&server, report, &conditions).unwrap().summary;
+        report.metrics.set_labeled(&catalog::DISK_STALL, "/disk", 0);
+        report.metrics.set_labeled(&catalog::DISK_DAMAGE, "", 1);
+        assert!(damage(&report).contains("(/disk on "), "{}", damage(&report));
+
+        report.metrics.set_labeled(&catalog::FAST_DISK_SIZE, "/ssd", 100);
+        assert!(damage(&report).contains("(/disk or /ssd on "), "{}", damage(&report));
+        for (free, is_named) in [(16, false), (15, true)] {
+            report.metrics.set_labeled(&catalog::FAST_DISK_FREE, "/ssd", free);
+            let named = fast_half(&server, &report, &conditions)
+                .map(|it| it.summary.starts_with("the fast half /ssd of "));
+            assert_eq!(named, is_named.then_some(true));
+        }
+    }
 
     #[test]
     fn machine_that_differs_from_most_is_named() {
