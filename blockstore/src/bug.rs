@@ -263,6 +263,11 @@ world::seeded_bugs! {
             "a large file is scattered over the free slots between other blocks",
             Test("large_file_lies_in_runs_on_an_aged_disk")
         ),
+        ScrubOnlyAsMember(
+            "scrub-only-as-member",
+            "a scrub omits the groups in which its server is catching up, and does not count them",
+            Test("scrub_verifies_or_counts_the_groups_that_catch_up")
+        ),
         RecordSyncs(
             "record-syncs",
             "each sync of the catalog leaves a deduplication record in every chain",

@@ -188,7 +188,7 @@ impl Scrubber {
         let mut next_required = Time::ZERO;
         loop {
             let (is_required, now) = (self.is_required.load(Relaxed), self.world.clock.now());
-            // A pass covers only the chains of which the server is a member.
+            // A pass would skip the chains that the server does not join soon.
             if is_required && now >= next_required && self.server.has_caught_up() {
                 next_required = now + REQUIRED_RETRY_INTERVAL;
                 self.execute(Command::Start);

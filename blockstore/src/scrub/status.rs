@@ -70,7 +70,7 @@ pub struct Pass {
     pub lost: Vec<DamagedBlock>,
     /// The first 10,000 blocks that this server lacks and that a minority of the replicas has.
     pub conflicts: Vec<DamagedBlock>,
-    /// The groups that were not verified, because their chains did not serve.
+    /// The groups that were not verified, because their chains did not serve, or not with this server.
     pub skipped_groups: u64,
 }
 

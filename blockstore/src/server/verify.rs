@@ -11,6 +11,7 @@ use futures_util::future::try_join_all;
 
 use super::{chunk_index, context::Context, members::Members, replica::ChainReplica};
 use crate::{
+    bug::InternalBug,
     chain::{
         Phase,
         judge::{Judgement, judge},
@@ -58,6 +59,8 @@ pub(crate) struct GroupVerifier {
     members: Arc<Members>,
     replica: Arc<ChainReplica>,
     chain: ChainVersion,
+    /// Whether this server is a member of `chain`.
+    is_member: bool,
     /// The members of `chain` that serve.
     serving: Vec<Member>,
     merger: ListMerger,
@@ -70,20 +73,24 @@ pub(crate) struct GroupVerifier {
 }
 
 impl GroupVerifier {
-    /// Begins to verify the first group of this server that has hashes at or above `from`.
+    /// Begins to verify the first group of this server that has hashes at or above `from`. That includes
+    /// a group that the server has yet to join, because its backfill only compares versions.
     pub(super) fn first(context: &Arc<Context>, members: &Arc<Members>, from: u64) -> Option<Self> {
         let replicas = context.replicas.read();
         let mut later = replicas.values().filter(|replica| replica.hashes.last >= from);
         later.find_map(|replica| {
             let machine = replica.machine.lock();
             let is_member = matches!(machine.phase(), Phase::Serving | Phase::Resyncing);
-            let chain = machine.chain().filter(|_| is_member)?;
+            let keeps_blocks =
+                !machine.can_drop_blocks() && !InternalBug::ScrubOnlyAsMember.is_enabled();
+            let chain = machine.chain().filter(|_| is_member || keeps_blocks)?;
             let serving: Vec<Member> = chain.serving().cloned().collect();
             Some(Self {
                 context: Arc::clone(context),
                 members: Arc::clone(members),
                 replica: Arc::clone(replica),
                 chain: chain.version,
+                is_member,
                 merger: ListMerger::new(serving.len()),
                 serving,
                 from,
@@ -102,6 +109,9 @@ impl GroupVerifier {
 
     /// Verifies the next blocks. Returns `None` at the end of the group.
     pub(crate) async fn next_batch(&mut self) -> Result<Option<Batch>, Refusal> {
+        if !self.is_member {
+            return if self.has_blocks().await? { Err(Refusal::NotReady) } else { Ok(None) };
+        }
         self.check_in_sync()?;
         while self.queue.is_empty() {
             let compared =
@@ -129,6 +139,11 @@ impl GroupVerifier {
         }
         chunk_index::check(&self.context, &mut self.unchecked, batch.hash).await?;
         Ok(Some(batch))
+    }
+
+    async fn has_blocks(&self) -> Result<bool, Refusal> {
+        let hashes = self.replica.hashes;
+        self.context.look_up(move |store| Ok(!store.list(hashes, None, 1)?.0.is_empty())).await
     }
 
     /// Until the resync has ended on all members, some may still have blocks that it deletes.

@@ -12,10 +12,10 @@ use world::testing::simulate_from;
 
 use crate::cluster::{Cluster, TIMEOUT, Transport, UPTIME};
 
-const BLOCKS: u64 = 200;
+pub(crate) const BLOCKS: u64 = 200;
 const PERIOD: Duration = Duration::from_secs(10);
 
-async fn fill(cluster: &Cluster) {
+pub(crate) async fn fill(cluster: &Cluster) {
     let disk = cluster.open(1, TIMEOUT).await;
     let block = Bytes::from(vec![1; BLOCK as usize]);
     for number in 0..BLOCKS {

@@ -1,11 +1,17 @@
-//! The scrub stores its progress. Time is virtual.
+//! The scrub stores its progress, and omits nothing silently. Time is virtual.
 
 use std::{fs, sync::Arc, time::Duration};
 
-use blockstore::scrub::{Command, ScrubConfig, Scrubber};
+use blockstore::{
+    map::Setting,
+    scrub::{Command, ScrubConfig, Scrubber},
+};
 use world::testing::simulate_from;
 
-use crate::cluster::{Cluster, Transport, UPTIME};
+use crate::{
+    cluster::{Cluster, Transport, UPTIME},
+    rates::{BLOCKS, fill},
+};
 
 #[test]
 fn failed_save_is_repeated() {
@@ -27,4 +33,40 @@ fn failed_save_is_repeated() {
         let restarted = Scrubber::new(&world, cluster.server(1), config()).await;
         assert!(restarted.execute(Command::Status).last.is_some());
     });
+}
+
+#[test]
+fn scrub_verifies_or_counts_the_groups_that_catch_up() {
+    for (has_blocks, catches_up) in [(true, true), (true, false), (false, false)] {
+        simulate_from(UPTIME, |world| async move {
+            // Repairs stand still at this rate.
+            let mut cluster = Cluster::start_in(world.clone(), Transport::InProcess, 1).await;
+            if has_blocks {
+                fill(&cluster).await;
+            }
+            let store = cluster.kill(2);
+            fill(&cluster).await;
+            cluster.run(2, store).await;
+            let dir = tempfile::tempdir().unwrap();
+            let file = dir.path().join("scrub");
+            let config = ScrubConfig { period: Duration::ZERO, rate: 0, file };
+            let scrubber = Scrubber::new(&world, cluster.server(2), config).await;
+            scrubber.execute(Command::Start);
+            let task = world.spawn("scrub", Arc::clone(&scrubber).run());
+            world.clock.sleep(Duration::from_secs(10)).await;
+            if catches_up {
+                cluster.configure(Setting::RepairRate(Some(0))).await;
+            }
+            let pass = loop {
+                let status = scrubber.execute(Command::Status);
+                match status.last.or(status.running.filter(|it| it.skipped_groups > 0)) {
+                    Some(pass) => break pass,
+                    None => world.clock.sleep(Duration::from_secs(1)).await,
+                }
+            };
+            task.abort();
+            assert_eq!(pass.skipped_groups > 0, has_blocks && !catches_up, "{pass:?}");
+            assert_eq!(pass.blocks >= BLOCKS, catches_up, "{pass:?}");
+        });
+    }
 }

@@ -32,6 +32,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// A server gives up on a group after a minute, so a longer time without progress is a failure.
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// A server that stops this often at the same place in its pass cannot read its disk.
+const MAX_STOPS: u32 = 3;
+
 /// A block server that the command is about.
 struct Target {
     node: u64,
@@ -57,13 +60,22 @@ impl Target {
     ) -> Result<Status, String> {
         let (number, mut status) = (started.passes, started);
         let (mut answered, mut progressed, mut shown) = (world.clock.now(), world.clock.now(), 0);
+        let (mut furthest, mut stops, mut was_silent) = (0, 0, false);
         bar.inc_length(status.stored_blocks.saturating_mul(BLOCK));
         while let Some(pass) = status.running.as_ref().filter(|pass| pass.number == number) {
             let done = pass.blocks.saturating_mul(BLOCK);
             bar.inc(done.saturating_sub(std::mem::replace(&mut shown, done)));
             world.clock.sleep(POLL_INTERVAL).await;
             let (reply, now) = (self.call(world, Command::Status).await, world.clock.now());
+            if pass.cursor > furthest {
+                (furthest, stops) = (pass.cursor, 0);
+            }
+            stops += u32::from(reply.is_err() && !was_silent);
+            was_silent = reply.is_err();
             match reply {
+                Err(_) if stops >= MAX_STOPS => {
+                    return Err("the server keeps stopping: see `plumeria health`".to_owned());
+                }
                 Ok(current) if current.running != status.running => {
                     (status, answered, progressed) = (current, now, now);
                 }

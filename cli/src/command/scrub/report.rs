@@ -67,7 +67,10 @@ impl Row {
         let skipped = self.passes().next().map_or(0, |pass| pass.skipped_groups);
         let reason = match &self.status {
             Err(reason) => reason.clone(),
-            Ok(_) if skipped > 0 => format!("{} did not serve", output::count(skipped, "group")),
+            Ok(_) if skipped > 0 => format!(
+                "{} did not serve; scrub again when `plumeria health` finds all copies",
+                output::count(skipped, "group")
+            ),
             Ok(_) => return None,
         };
         Some(format!("block server {}: {reason}", self.node))
