@@ -15,7 +15,7 @@ use super::{
     foreign,
     halves::{self, FastHalf},
     index::Index,
-    probe,
+    probe::{self, unusable},
 };
 use crate::bug::{self, Bug};
 use crate::{
@@ -121,10 +121,6 @@ impl DiskLabel {
     }
 }
 
-pub(super) fn unusable(path: &Path, error: &io::Error) -> StoreError {
-    StoreError::Unusable(format!("cannot use {}: {error}", path.display()))
-}
-
 /// Creates the directory if it is missing, and closes it to group and others.
 pub(super) fn make_private(world: &World, path: &Path) -> Result<(), StoreError> {
     world.disk.create_private_dir(path, &ENTRIES).map_err(|error| unusable(path, &error))
@@ -182,8 +178,7 @@ impl Dir {
         // A killed process may have replaced the stamp without a sync, and the map relies on a stamp
         // that was reported to it.
         disk.sync_dir(path).map_err(|error| unusable(path, &error))?;
-        let fast =
-            FastHalf::open(&**disk, path, wanted_half).map_err(|error| unusable(path, &error))?;
+        let fast = FastHalf::open(&**disk, path, wanted_half)?;
         let (path, used_files) = (path.to_owned(), Vec::new());
         let mut dir = Self {
             path,
@@ -217,8 +212,7 @@ impl Dir {
 
     /// An old disk under a current index has the right versions, so only a scrub finds what it lacks.
     fn compare_halves(&mut self, world: &World) -> Result<(), StoreError> {
-        let stamps = halves::older_stamp(&*world.disk, &self.path, self.fast_half());
-        if stamps.map_err(|error| unusable(&self.path, &error))?.1 == Some(&self.path) {
+        if halves::older_stamp(&*world.disk, &self.path, self.fast_half())?.1 == Some(&self.path) {
             tracing::warn!(dir = ?self.path, "the disk is older than its fast half; a scrub repairs it");
             self.outdated_half = Some(self.path.clone());
             self.require_scrub(world)?;
@@ -302,8 +296,7 @@ impl Dir {
 
     /// Reads the record of the volume map.
     pub(crate) fn map_stamp(&self, world: &World) -> Result<Option<Vec<u8>>, StoreError> {
-        let stamps = halves::older_stamp(&*world.disk, &self.path, self.fast_half());
-        Ok(stamps.map_err(|error| unusable(&self.path.join(halves::STAMP), &error))?.0)
+        Ok(halves::older_stamp(&*world.disk, &self.path, self.fast_half())?.0)
     }
 
     /// Replaces the record of the volume map.

@@ -71,15 +71,18 @@ pub(crate) struct Files {
     work: AtomicU64,
 }
 
+/// Prepares a fast half for [`Files::open`].
+pub(super) fn create_metadata_dir(world: &World, fast_half: &Path) -> io::Result<()> {
+    let dir = fast_half.join(METADATA_DIR);
+    world.disk.create_dir_all(&dir)?;
+    world.disk.sync_dir(&dir)
+}
+
 impl Files {
     pub(crate) fn open(world: &World, dir: &Path, fast_half: Option<&Path>) -> io::Result<Self> {
         let metadata_dir = fast_half
             .map_or_else(|| dir.with_file_name(METADATA_DIR), |half| half.join(METADATA_DIR));
         world.disk.create_dir_all(dir)?;
-        if fast_half.is_some() {
-            world.disk.create_dir_all(&metadata_dir)?;
-            world.disk.sync_dir(&metadata_dir)?;
-        }
         // A killed process may have created a file without syncing the directory.
         if !bug::is_enabled(Bug::FoundExtentUnsynced) {
             world.disk.sync_dir(dir)?;

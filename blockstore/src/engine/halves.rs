@@ -14,8 +14,8 @@ use std::{
 use serde::{Deserialize, Serialize};
 use world::{Disk, File, OpenMode, World};
 
-use super::{ballast, files::METADATA_DIR};
-use crate::{ids::ServerId, protocol::map_file};
+use super::{ballast, files::METADATA_DIR, probe::unusable};
+use crate::{ids::ServerId, protocol::map_file, store::StoreError};
 
 pub(super) const RECORD: &str = "fast";
 pub(super) const LABEL: &str = "owner";
@@ -112,22 +112,25 @@ impl FastHalf {
         Ok(Self { path, lock })
     }
 
-    /// Opens the fast half of `dir`, if that has one.
+    /// Opens the fast half of `dir`, if that has one. An error names the half that has failed.
     pub(super) fn open(
         disk: &dyn Disk,
         dir: &Path,
         wanted: Option<&Path>,
-    ) -> io::Result<Option<Self>> {
-        let Some(record) = Record::read(disk, dir)? else { return Ok(None) };
-        let half = Self::lock(disk, record.find(disk, wanted).map_err(io::Error::other)?)?;
-        if half.path != record.path {
-            Record { path: half.path.clone(), ..record }.write(disk, dir)?;
+    ) -> Result<Option<Self>, StoreError> {
+        let of_disk = |error| unusable(dir, &error);
+        let Some(record) = Record::read(disk, dir).map_err(of_disk)? else { return Ok(None) };
+        let path = record.find(disk, wanted).map_err(io::Error::other).map_err(of_disk)?;
+        let of_half = |error| unusable(&path, &error);
+        let half = Self::lock(disk, path.clone()).map_err(of_half)?;
+        if path != record.path {
+            Record { path: path.clone(), ..record }.write(disk, dir).map_err(of_disk)?;
         }
         // A killed process may have replaced the record or the stamp without a sync.
-        disk.sync_dir(dir)?;
-        disk.sync_dir(&half.path)?;
+        disk.sync_dir(dir).map_err(of_disk)?;
+        disk.sync_dir(&path).map_err(of_half)?;
         // What an interrupted move has left.
-        remove(disk, dir, &MOVED)?;
+        remove(disk, dir, &MOVED).map_err(of_disk)?;
         Ok(Some(half))
     }
 }
@@ -138,10 +141,10 @@ pub(super) fn older_stamp<'a>(
     disk: &dyn Disk,
     dir: &'a Path,
     fast: Option<&'a Path>,
-) -> io::Result<(Option<Vec<u8>>, Option<&'a Path>)> {
+) -> Result<(Option<Vec<u8>>, Option<&'a Path>), StoreError> {
     let read = |half: &Path| {
         let path = half.join(STAMP);
-        disk.exists(&path).then(|| disk.read(&path)).transpose()
+        disk.exists(&path).then(|| disk.read(&path).map_err(|it| unusable(&path, &it))).transpose()
     };
     let main = read(dir)?;
     let Some(fast) = fast else { return Ok((main, None)) };
@@ -168,10 +171,11 @@ pub(super) fn begin_move<'a>(
         tracing::info!(from = ?source, to = ?destination, "moving {name}");
         copy(disk, &source.join(name), &destination.join(name))
     });
-    let stamped = copied.and_then(|()| match older_stamp(disk, dir, from)?.0 {
-        Some(stamp) => disk.replace(&destination.join(STAMP), &stamp),
-        None => remove(disk, destination, &[STAMP]),
-    });
+    let stamped =
+        copied.and_then(|()| match older_stamp(disk, dir, from).map_err(io::Error::other)?.0 {
+            Some(stamp) => disk.replace(&destination.join(STAMP), &stamp),
+            None => remove(disk, destination, &[STAMP]),
+        });
     if let Err(error) = stamped.and_then(|()| disk.sync_dir(destination)) {
         // The error to report is the first.
         let _ = remove(disk, destination, &MOVED);

@@ -15,11 +15,12 @@ use super::{
     chunk_rows, commit,
     config::EngineOptions,
     digests, dir,
-    files::Files,
+    files::{self, Files},
     index,
     journal::Journal,
     marks::{Log, Mark, Marks},
     pace,
+    probe::unusable,
     queue::Queue,
     space,
 };
@@ -84,11 +85,11 @@ impl Engine {
         let index = open_index(&index_dir.join("index"))?;
         // RocksDB creates its directory with the default mode.
         dir::make_private(world, &index_dir)?;
-        let unusable = |error: std::io::Error| {
-            StoreError::Unusable(format!("cannot use {}: {error}", config.dir.display()))
-        };
-        let files =
-            Files::open(world, &config.dir.join("extents"), dir.fast_half()).map_err(unusable)?;
+        if let Some(half) = dir.fast_half() {
+            files::create_metadata_dir(world, half).map_err(|error| unusable(half, &error))?;
+        }
+        let files = Files::open(world, &config.dir.join("extents"), dir.fast_half())
+            .map_err(|error| unusable(&config.dir, &error))?;
         digests::upgrade(&*index)?;
         let mut slots = index::slots(&*index)?;
         if files.lacks_any(slots.used_units()) {
@@ -103,14 +104,14 @@ impl Engine {
         }
         let generation = index::generation(&*index)?;
         let (journal, recovered) = Journal::open(world, &index_dir, generation, dir.was_clean)
-            .map_err(|error| dir::unusable(&index_dir, &error))?;
+            .map_err(|error| unusable(&index_dir, &error))?;
         let end = Mark { generation: journal.generation().number, record: journal.records() };
         let reached = [(Log::Journal, end), (Log::Index, Mark::start_of(generation.number))];
         let marks = Marks::open(world, &mut dir, config.server, reached)?;
         let older = Arc::new(recovered.older);
         let newer = Arc::new(recovered.newer);
         for half in dir.fast_half().into_iter().chain([&*config.dir]) {
-            world.disk.sync_dir(half).map_err(|error| dir::unusable(half, &error))?;
+            world.disk.sync_dir(half).map_err(|error| unusable(half, &error))?;
         }
         dir.clear_clean_marker(world)?;
         let state = State {

@@ -9,6 +9,11 @@ use world::{Disk, File};
 
 use crate::{disk::PAGE, store::StoreError};
 
+/// The error for a directory or a file that fails at a start.
+pub(super) fn unusable(path: &Path, error: &io::Error) -> StoreError {
+    StoreError::Unusable(format!("cannot use {}: {error}", path.display()))
+}
+
 /// The error for a file system on which `feature` failed.
 pub(super) fn lacks(dir: &Path, feature: &str, error: &io::Error) -> StoreError {
     StoreError::Unusable(format!(

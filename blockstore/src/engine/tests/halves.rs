@@ -106,6 +106,33 @@ fn missing_or_foreign_half_is_named_and_a_remounted_one_is_found() {
 }
 
 #[test]
+fn error_at_any_step_of_a_start_names_the_half_that_has_it() {
+    for (half, other) in [("ssd", "disk"), ("disk", "ssd")] {
+        on_runtime(|world, dir| {
+            let host = Host::default();
+            store(&open_at(&host, world, dir, "ssd").unwrap(), 1);
+            for steps in 0.. {
+                let (failing, calls) = (dir.join(half), Arc::new(AtomicU64::new(0)));
+                let counted = Arc::clone(&calls);
+                host.disk.intercept(move |call| {
+                    match call.path.starts_with(&failing) && counted.fetch_add(1, SeqCst) >= steps {
+                        true => Err(std::io::Error::other("injected")),
+                        false => Ok(()),
+                    }
+                });
+                let Err(error) = open_at(&host, world, dir, "ssd") else {
+                    assert!(steps > 5);
+                    break;
+                };
+                let names = |name| error.to_string().contains(dir.join(name).to_str().unwrap());
+                let is_missing = error.to_string().contains("its fast half");
+                assert!(names(half) && (is_missing || !names(other)), "{steps}: {error}");
+            }
+        });
+    }
+}
+
+#[test]
 fn old_image_of_either_half_counts_as_old_and_is_scrubbed() {
     for half in ["disk", "ssd"] {
         on_runtime(|world, dir| {
