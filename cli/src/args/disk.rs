@@ -19,11 +19,11 @@ pub(crate) enum DiskCommand {
         cluster: DefaultCluster,
         /// Empty directory, usually the mount point of the disk.
         path: PathBuf,
-        /// Directory on an SSD for the disk's index and journals. It needs 0.5% of the disk's size.
+        /// Directory on an SSD for the index, journals and metadata. It needs 0.5% of the disk's size.
         #[arg(long, value_name = "DIR")]
         fast: Option<PathBuf>,
     },
-    /// Move a disk's index and journals to an SSD, or back.
+    /// Move a disk's index, journals and metadata to an SSD, or back.
     ///
     /// Run this on the disk's own machine. Its block server restarts, and is down while it copies.
     #[command(allow_missing_positional = true)]

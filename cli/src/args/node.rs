@@ -26,7 +26,7 @@ pub(crate) struct MachineFlags {
     /// reinstalled. Repeat the flag for each disk [default: DIR/block].
     #[arg(long = "disk", value_name = "PATH")]
     pub(crate) disks: Vec<PathBuf>,
-    /// Directory on an SSD for the index and the journals of these disks. It needs 0.5% of their size.
+    /// Directory on an SSD for these disks' indexes, journals and metadata. It needs 0.5% of their size.
     #[arg(long, value_name = "DIR")]
     pub(crate) fast: Option<PathBuf>,
     /// Name of the node [default: the advertised host].

@@ -37,11 +37,13 @@ impl Context<'_> {
                 ),
             )
         } else if !half.is_pending {
-            ("moved", format!("has its index and journals in {shown}"))
+            ("moved", format!("has its index, journals and metadata in {shown}"))
         } else if !disks.is_running() {
             (
                 "pending",
-                format!("moves its index and journals to {shown} when `plumeria run` starts"),
+                format!(
+                    "moves its index, journals and metadata to {shown} when `plumeria run` starts"
+                ),
             )
         } else {
             if let Err(failure) = self.wait_for_move(&disks, &disk, &before, place).await {
@@ -50,10 +52,17 @@ impl Context<'_> {
                 );
             }
             disks.wait_until_up(server).await?;
-            ("moved", format!("now has its index and journals in {shown}"))
+            ("moved", format!("now has its index, journals and metadata in {shown}"))
         };
         self.output.json(&json!({ "server": server.0, "fast": wanted, "state": state }));
-        self.output.line(&format!("block server {server} {text}"));
+        let message = format!("block server {server} {text}");
+        if half.problem.is_some() {
+            return Err(Failure::new(
+                Kind::Failed,
+                format!("the setting is stored, but {message}"),
+            ));
+        }
+        self.output.line(&message);
         Ok(())
     }
 
@@ -73,8 +82,12 @@ impl Context<'_> {
                 grown_at = clock.now();
                 bar.set_position(copied);
             } else if clock.now().since(grown_at) > self.timeout {
-                let remedy =
-                    "see the log of `plumeria run` or `plumeria doctor`, and repeat the command";
+                let remedy = format!(
+                    "see the log of `plumeria run` or `plumeria doctor`, and repeat the command. If the \
+                     old SSD has failed, mount an empty one in its place and run `plumeria disk \
+                     replace {}`",
+                    disk.server
+                );
                 return Err(Failure::new(Kind::Failed, remedy));
             }
             clock.sleep(POLL_INTERVAL).await;

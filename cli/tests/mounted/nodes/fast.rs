@@ -46,6 +46,7 @@ fn halves_move_and_a_lost_ssd_costs_only_its_servers_copies() {
         &cluster,
         "await says health 'ssd/block-102 is missing'; says disk 'block-101 is missing' ls; test -d d1/extents",
     );
+    assert_rejected(&["disk", "set", &a, "101", "--fast", &ssd], 1, "block-101 is missing");
     run(
         &cluster,
         "$P disk replace a ssd --timeout 2m; healthy; test -d ssd/block-101/index -a -d ssd/block-102/index",

@@ -54,8 +54,8 @@ fn fast_half(server: &Server, report: &Report, conditions: &Conditions) -> Optio
     let (directory, size) = report.metrics.numbers(&catalog::FAST_DISK_SIZE).next()?;
     let free = report.metrics.number(&catalog::FAST_DISK_FREE, directory)?;
     let mut warning = Warning::of_disk(server, (size as u64, free as u64), conditions)?;
-    warning.summary =
-        warning.summary.replacen("the disk", &format!("the fast half {directory}"), 1);
+    let summary = warning.summary.replacen("the disk", &format!("the fast half {directory}"), 1);
+    warning.summary = format!("{summary} beyond its reserve");
     "remove other programs' files there, or move it to a larger SSD with `plumeria disk set`"
         .clone_into(&mut warning.remedy);
     Some(warning)
