@@ -1,6 +1,7 @@
 //! Items for Plumeria's own crates. They are no part of the API.
 
 use blockstore::{CHUNK, Offset, VirtualDisk};
+use lockservice::Span;
 use serde::{Deserialize, Serialize};
 use world::World;
 
@@ -19,6 +20,7 @@ pub use crate::{
         xattr::is_supported_xattr,
     },
     path::escaped_path,
+    prefetch::without_lock_prefetch,
     snapshots::listing::{ListedSnapshot, SnapshotListing, UndoReply},
     tree_scan::{TreeEntry, scan_tree},
     txn::guard::{ExpectedFiles, FileId, Guard, Subject, guarded},
@@ -50,6 +52,17 @@ pub fn belongs_to_files(chunk: u64) -> bool {
         Some(Block::Page(extent, _)) => extent.segment().get() != RESERVED_SEGMENT,
         _ => is_data_page(start),
     }
+}
+
+/// Releases the locks of `inodes`, so that no other client waits for them if this one stalls.
+///
+/// # Errors
+/// If the session has ended, or a release takes too long.
+pub async fn release_locks(fs: &Fs, inodes: &[InodeNo]) -> Result<(), Error> {
+    let locked = inodes.iter().filter(|ino| ino.is_valid() && !ino.is_in_snapshots());
+    let releases = locked.map(|ino| fs.ctx.locks.give_up(Span::one(ino.lock())));
+    futures_util::future::try_join_all(releases).await?;
+    Ok(())
 }
 
 /// An attribute like those of [`crate::control`], with an empty value. A directory has it only while

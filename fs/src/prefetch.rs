@@ -54,6 +54,21 @@ const ENTRIES_PER_INODE: usize = 4;
 /// The number of directories, going up from the starting one, whose trees are prefetched.
 const MAX_ANCESTORS: usize = 4;
 
+tokio::task_local! {
+    /// Set inside [`without_lock_prefetch`].
+    static EXACT_LOCKS: ();
+}
+
+/// Runs `work` so that it takes only the locks of the inodes that it looks up or lists. It then waits
+/// for no neighbour's lock, and knows which locks it holds afterwards.
+pub async fn without_lock_prefetch<T>(work: impl Future<Output = T>) -> T {
+    EXACT_LOCKS.scope((), work).await
+}
+
+fn may_prefetch_locks() -> bool {
+    EXACT_LOCKS.try_with(|()| ()).is_err()
+}
+
 /// Takes locks and loads objects before an operation needs them.
 pub(crate) struct Prefetcher {
     ctx: Arc<Context>,
@@ -73,6 +88,9 @@ impl Prefetcher {
     /// The lock of the entry `found` is missing. Acquires it together with the locks of nearby
     /// entries. Errors are ignored: they recur for the operation that needs the lock.
     pub(crate) async fn prefetch_entry_locks(&self, found: Found, mode: Mode) {
+        if !may_prefetch_locks() {
+            return;
+        }
         let ino = found.ino;
         let window =
             self.ctx.state.lock().prefetch.entry_locks.record(ino, self.ctx.world.clock.now());
@@ -105,7 +123,7 @@ impl Prefetcher {
         access: Access,
     ) -> Option<Vec<InodeNo>> {
         let is_call = matches!(access, Access::Operation | Access::Io);
-        let ino = InodeNo::of_lock(name).filter(|_| is_call)?;
+        let ino = InodeNo::of_lock(name).filter(|_| is_call && may_prefetch_locks())?;
         let mut state = self.ctx.state.lock();
         if !state.open_files.is_open(ino) {
             return None;
@@ -135,6 +153,10 @@ impl Prefetcher {
         dir: InodeNo,
         entries: &[InodeNo],
     ) -> Result<(), Error> {
+        if !may_prefetch_locks() {
+            self.request_free_locks(entries, Mode::Shared).await?;
+            return self.load_locked(entries.to_vec()).await;
+        }
         let window =
             self.ctx.state.lock().prefetch.entry_locks.record(dir, self.ctx.world.clock.now());
         if let Some(first) =
