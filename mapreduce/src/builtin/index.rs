@@ -7,8 +7,8 @@ use crate::{
     error::Error,
 };
 
-/// Memory limit for the words seen in the current file. The combiner and reducer remove the
-/// duplicates that are emitted after a reset.
+/// Memory limit for the words seen in the current file. The reducer removes the duplicates that
+/// are emitted after a reset.
 const MAX_SEEN_BYTES: usize = 16 << 20;
 
 /// Emits each word once per file, which leaves less data to sort.
@@ -46,5 +46,5 @@ impl Mapper for Map {
 }
 
 pub(super) fn job(_: &[String]) -> Result<Job, Error> {
-    Ok(Job::builder(Map::default(), Distinct::Listed).combine(Distinct::Once).into())
+    Ok(Job::builder(Map::default(), Distinct::Listed).into())
 }
