@@ -9,6 +9,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .type_attribute("plumeria.mapreduce.Piece", serde_derives)
         .type_attribute("plumeria.mapreduce.FileVersion", serde_derives)
         .type_attribute("plumeria.mapreduce.InodeVersion", serde_derives)
+        .field_attribute("plumeria.mapreduce.Piece.header_length", "#[serde(default)]")
         .compile_fds(files)?;
     Ok(())
 }

@@ -17,6 +17,8 @@ mod released_examples {
 
 #[path = "support/examples.rs"]
 mod examples;
+#[path = "jobs/first_job.rs"]
+mod first_job;
 #[path = "jobs/formats.rs"]
 mod formats;
 #[path = "jobs/hadoop_options.rs"]

@@ -1,5 +1,5 @@
-//! The decoders of job specs, journals, map output, program output and compressed input, for
-//! fuzzing.
+//! The decoders of job specs, journals, map output, program output, shell commands, and compressed
+//! and CSV input, for fuzzing.
 
 use std::io::{self, Read as _};
 
@@ -9,12 +9,21 @@ use crate::{
     coordinator::journal::{Begin, Entry},
     data::{
         codec::{Codec, decode::decoder, encode::Encoder},
-        input::{bzip2::Blocks, detect::detect, limit::RecordLimit, record::RecordFormat},
+        input::{
+            bzip2::Blocks,
+            csv::{Rows, bounds::Bounds},
+            detect::detect,
+            limit::RecordLimit,
+            record::{ParsedRecord, RecordFormat, RecordParser},
+        },
         shuffle::run::{Packer, Reader, Segment},
     },
     protocol::{
         spec::JobSpec,
-        streaming::encoding::{BinarySplitter, Encoding},
+        streaming::{
+            encoding::{BinarySplitter, Encoding},
+            pipes,
+        },
     },
 };
 
@@ -37,6 +46,16 @@ pub const DECODERS: &[Decoder] = &[
         name: "bzip2 split",
         decode: bzip2_split,
         samples: || compress(Codec::Bzip2).into_iter().collect(),
+    },
+    Decoder {
+        name: "CSV input",
+        decode: csv,
+        samples: || vec![b"a;b\r\n1;\"x\n\"\"\"\r\n2;\\\n".into()],
+    },
+    Decoder {
+        name: "shell command",
+        decode: |input| str::from_utf8(input).ok().map(|text| drop(pipes::watch(text))),
+        samples: || vec![br#"cd x && a "${B}\"" 2>&1 | b 'c|d' \| | e; f"#.into()],
     },
 ];
 
@@ -114,4 +133,19 @@ fn bzip2_split(input: &[u8]) -> Option<()> {
     let mut blocks = Blocks::new(0);
     input.chunks(7).try_for_each(|chunk| blocks.feed(chunk).ok().map(drop))?;
     blocks.finish().ok()
+}
+
+fn csv(input: &[u8]) -> Option<()> {
+    let (mut bounds, mut rows) = (Bounds::new(input.len() as u64, 4), Rows::default());
+    let mut emit = |line: ParsedRecord<'_>| {
+        bounds.add(line);
+        rows.next(line.bytes);
+        Ok(())
+    };
+    let mut parser = RecordParser::from_record_start(&RecordFormat::Lines, 0).keep_line_ends(true);
+    input.chunks(7).try_for_each(|chunk| parser.feed(chunk, &mut emit).ok().map(drop))?;
+    parser.finish(&mut emit).ok()?;
+    let (_, ranges) = bounds.finish();
+    assert_eq!(ranges.iter().map(|it| it.end - it.start).sum::<u64>(), input.len() as u64);
+    Some(())
 }

@@ -37,13 +37,15 @@ mod worker;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::{
+        coordinator::job::warnings::warnings_after,
         data::input::{
             glob::{alternatives as glob_alternatives, matches as glob_matches},
             links::Mounts,
         },
         protocol::{
+            options::shipping::ship_scripts,
             query::{ListedJob, find_job, finished_jobs, running_jobs},
-            spec::mounts::set_mounts,
+            spec::{encoding::needs_current_proxy, mounts::set_mounts},
         },
     };
 }

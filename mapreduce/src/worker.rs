@@ -4,6 +4,7 @@
 mod abandoned;
 mod admission;
 mod attempt_metrics;
+mod attempt_slot;
 mod execute;
 mod guard;
 mod monitor;
@@ -12,6 +13,7 @@ pub(crate) mod rules;
 pub(crate) mod server;
 mod session;
 mod slots;
+mod stderr_tail;
 mod store;
 mod streaming;
 mod task;
@@ -21,7 +23,7 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 use world::World;
 
 use crate::{
@@ -50,7 +52,7 @@ use crate::{
         guard::guarded,
         options::WorkerOptions,
         session::Session,
-        slots::{Slot, Slots},
+        slots::Slots,
         store::{JobStore, Store},
         task::{MapWork, ReduceWork, TaskContext, reduce::Failed},
     },
@@ -63,6 +65,9 @@ const MAX_STATUS_BYTES: usize = 1 << 20;
 
 /// How long a kill request waits for the kill marker to be written.
 const KILL_MARKER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the result of an attempt waits for its log to be saved. A stalled client may hold a lock of
+/// the history for a lease, so a slower write continues in the background.
+const SAVE_LOG_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs standby coordinators on behalf of a worker. The coordinator layer implements the trait.
 pub(crate) trait StandbyHost: Send + Sync {
@@ -275,18 +280,6 @@ impl Worker {
         Ok(())
     }
 
-    /// Waits for a slot, or for the attempt to be cancelled.
-    async fn slot(&self, ctx: &TaskContext) -> Result<Slot, Error> {
-        tokio::select! {
-            biased;
-            () = ctx.monitor.cancelled() => Err(Error::Cancelled),
-            slot = self.slots.take(ctx.job_id, ctx.spec.weight) => {
-                ctx.monitor.take_slot();
-                Ok(slot)
-            }
-        }
-    }
-
     /// Returns the job's local state, unless a newer coordinator has deposed `term`.
     fn admit(&self, job: u64, term: u64) -> Result<Arc<JobStore>, Error> {
         let store = self.store.job(job);
@@ -296,7 +289,9 @@ impl Worker {
     async fn run_map(&self, request: MapRequest) -> Result<MapReply, Error> {
         let attempt = (false, request.map, request.attempt);
         let ctx = self.task_context((request.job, request.term), &request.spec, attempt)?;
-        let _slot = self.slot(&ctx).await?;
+        let Some(_slot) = attempt_slot::take(&self.slots, &ctx, request.if_idle).await? else {
+            return Ok(MapReply { withdrawn: true, ..MapReply::default() });
+        };
         admission::check_input(&ctx, &request.pieces).await?;
         let work = MapWork {
             map: request.map,
@@ -316,18 +311,12 @@ impl Worker {
     async fn run_reduce(&self, request: ReduceRequest) -> Result<ReduceReply, Failed> {
         let attempt = (true, request.reduce, request.attempt);
         let ctx = self.task_context((request.job, request.term), &request.spec, attempt)?;
-        // A reduce that is waiting for maps must not take a slot from them.
-        let early_slot = if request.complete { Some(self.slot(&ctx).await?) } else { None };
-        ctx.monitor.feed(request.sources, request.complete);
-        let slot = async {
-            if let Some(slot) = early_slot {
-                return Ok(slot);
-            }
-            ctx.monitor.complete().await;
-            self.slot(&ctx).await.map_err(Failed::from)
+        ctx.monitor.feed(request.sources, request.complete, 0);
+        let fetching =
+            attempt_slot::fetch_and_take(&self.slots, &ctx, request.reduce, request.if_idle);
+        let Some((parts, _slot)) = fetching.await? else {
+            return Ok(ReduceReply { withdrawn: true, ..ReduceReply::default() });
         };
-        let fetching = task::reduce::fetch(&ctx, request.reduce);
-        let (parts, _slot) = futures_util::future::try_join(fetching, slot).await?;
         let work = ReduceWork {
             reduce: request.reduce,
             attempt: request.attempt,
@@ -354,11 +343,15 @@ impl Worker {
         let read =
             async { Ok::<_, Error>(self.world.blocking(move || store.log(job, &name)).await) };
         let Ok(Some(text)) = guarded(&self.world, read).await else { return };
-        let session = self.session();
-        let kept = session.history.save_log((job, &label), &self.config.place.0, &text).await;
-        if let Err(error) = kept {
-            tracing::warn!(%error, label, "cannot save the attempt's log to the job history");
-        }
+        let (history, place) = (self.session().history.clone(), self.config.place.0.clone());
+        let (is_saved, saved) = oneshot::channel();
+        self.world.spawn("job-log", async move {
+            if let Err(error) = history.save_log((job, &label), &place, &text).await {
+                tracing::warn!(%error, label, "cannot save the attempt's log to the job history");
+            }
+            let _ = is_saved.send(());
+        });
+        let _ = self.world.until(self.world.clock.now() + SAVE_LOG_TIMEOUT, saved).await;
     }
 }
 
@@ -377,6 +370,9 @@ impl Service for Worker {
         let Some(done) = self.run_unless_leaving(self.run_map(request)).await else {
             return Ok(MapReply { left: true, ..MapReply::default() });
         };
+        if done.as_ref().is_ok_and(|reply| reply.withdrawn) {
+            return Ok(done.unwrap_or_default());
+        }
         let succeeded = done.as_ref().is_ok_and(|reply| reply.failed.is_empty());
         self.maps.record(self.world.clock.now().since(started), succeeded);
         self.save_log(job, task, attempt).await;
@@ -398,6 +394,9 @@ impl Service for Worker {
         let Some(done) = self.run_unless_leaving(self.run_reduce(request)).await else {
             return Ok(ReduceReply { left: true, ..ReduceReply::default() });
         };
+        if done.as_ref().is_ok_and(|reply| reply.withdrawn) {
+            return Ok(done.unwrap_or_default());
+        }
         let succeeded = done.as_ref().is_ok_and(|reply| reply.failed.is_empty());
         self.reduces.record(self.world.clock.now().since(started), succeeded);
         self.save_log(job, task, attempt).await;
@@ -417,7 +416,7 @@ impl Service for Worker {
     async fn cancel(&self, request: CancelRequest) -> Result<(), Error> {
         let attempt = (request.reduce, request.number, request.attempt);
         if let Some(monitor) = self.admit(request.job, request.term)?.monitor(attempt) {
-            monitor.cancel();
+            if request.if_queued { monitor.withdraw() } else { monitor.cancel() }
         }
         Ok(())
     }
@@ -425,8 +424,8 @@ impl Service for Worker {
     async fn feed(&self, request: FeedRequest) -> Result<FeedReply, Error> {
         let attempt = (true, request.reduce, request.attempt);
         let monitor = self.admit(request.job, request.term)?.monitor(attempt);
-        let taken =
-            monitor.inspect(|monitor| monitor.feed(request.sources, request.complete)).is_some();
+        let FeedRequest { sources, complete, sequence, .. } = request;
+        let taken = monitor.inspect(|it| it.feed(sources, complete, sequence)).is_some();
         Ok(FeedReply { taken })
     }
 
@@ -462,7 +461,8 @@ impl Service for Worker {
         let standbys = Arc::clone(&self.session().standbys);
         let followed = standby.map(|standby| standbys.follow(job, Term(term), &standby, submitter));
         let (attempts, killed) = (store.attempts(), store.is_killed());
-        Ok(PingReply { attempts, killed, term, followed, ..PingReply::default() })
+        let others = self.slots.load_of_others(job);
+        Ok(PingReply { attempts, killed, term, followed, others, ..PingReply::default() })
     }
 
     async fn end(&self, request: EndRequest) -> Result<(), Error> {

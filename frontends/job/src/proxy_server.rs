@@ -96,14 +96,15 @@ impl Session<'_> {
         let root = MountRoot::receive(stream, connection).or_fail(Kind::Usage, invalid)?;
         let (request, uploads) =
             protocol::read_request(BufReader::new(stream)).or_fail(Kind::Usage, invalid)?;
-        if root.is_read_only
-            && matches!(request, Request::Submit { .. } | Request::Query(Query::Kill(_)))
-        {
+        let only_reads =
+            matches!(&request, Request::Query(query) if !matches!(query, Query::Kill(_)));
+        if root.is_read_only && !only_reads {
             return Err(Failure::new(Kind::Failed, "the mount is read-only"));
         }
         let client = self.origin.client()?;
         match request {
-            Request::Submit { mut spec, .. } => {
+            Request::Submit { mut spec, .. }
+            | Request::SubmitWithVersion9Options { mut spec, .. } => {
                 // The descriptor would keep the mount busy.
                 drop(root);
                 spec.user = User { umask: spec.user.umask & 0o777, ..user };

@@ -152,7 +152,8 @@ pub async fn run_watched(
     timeout: Duration,
     watch: &Watch,
 ) -> Outcome<Summary> {
-    tokio::select! {
+    let spec = submission.spec.clone();
+    let summary = tokio::select! {
         biased;
         result = submit::run(world, target, submission, timeout, watch) => result,
         error = world.tasks.wait_for_thread_shortage() => Err(Failure::new(
@@ -162,5 +163,9 @@ pub async fn run_watched(
                  delete the job's output directory if it is not running on other workers"
             ),
         )),
+    }?;
+    for warning in mapreduce::internal::warnings_after(&spec, &summary.counters) {
+        tracing::warn!("{warning}");
     }
+    Ok(summary)
 }

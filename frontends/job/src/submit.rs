@@ -185,7 +185,10 @@ pub(crate) async fn on_cluster(
     }
     let mut options = ClientIdentity::tool("mr").options(world, timeout);
     options.outage_policy(workers::outage_policy());
-    let client = options.open_config(world, config).await?;
+    // A lender cannot close until its borrowers have answered, and a worker may have stalled.
+    let mut config = config.clone();
+    config.cache.loans = false;
+    let client = options.open_config(world, &config).await?;
     user::limit_to_certificate(world, &mut submission.spec.user);
     let peers = Peers::new(world, Some(client.access().me));
     let job_cluster = workers::job_cluster(client.fs().clone(), client.registry(), peers, volume);

@@ -13,6 +13,7 @@ mod feed;
 mod planning;
 mod standbys;
 mod status;
+pub(crate) mod warnings;
 
 use std::time::Duration;
 
@@ -28,7 +29,10 @@ use super::{
 };
 use crate::{
     api::JobRegistry,
-    data::{counters::Counters, files::user},
+    data::{
+        counters::Counters,
+        files::{locks, user},
+    },
     error::Error,
     protocol::{
         cluster::Cluster,
@@ -41,6 +45,18 @@ use crate::{
 pub(crate) use cleanup::notify_workers_of_end;
 use driver::JobDriver;
 use planning::Planner;
+
+/// How long the submitter of a successful job tries to save its history and remove its temporary files.
+/// A stalled worker may hold a lock for a lease, so a standby does what is left after this time.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Who coordinates a job.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    /// A user waits for this process.
+    Submitter,
+    Successor,
+}
 
 /// Everything needed to submit a job.
 #[derive(Clone, Debug)]
@@ -153,8 +169,14 @@ async fn submit(
     if files.stat(&spec.output).await.map_err(failed)?.is_some() {
         return Err(Error::OutputExists(spec.output));
     }
-    let planner =
-        Planner { world, files: &files, peers: &cluster.peers, workers, programs: &programs };
+    let planner = Planner {
+        world,
+        files: &files,
+        peers: &cluster.peers,
+        workers,
+        programs: &programs,
+        progress: &watch.progress,
+    };
     let splits = planner.plan(&mut spec).await?;
     let id = world.rng().next_u64();
     output::rewrite_upload_paths(&mut spec, id);
@@ -170,11 +192,11 @@ async fn submit(
     let addresses = workers.iter().map(|place| place.0.clone()).collect();
     let output = spec.output.clone();
     let begin = Begin { discovers, ..Begin::new(id, spec.encode(), splits, addresses) };
-    let machine = StateMachine::new(&spec, &begin.splits, &begin.workers);
+    let machine = StateMachine::new(&spec, &begin);
     let mut job = JobDriver::new(world, cluster, (spec, begin), machine, term);
     job.since = started;
-    let done = match prepare_output(&mut job, uploads).await {
-        Ok(()) => run_to_completion(job, watch, Ok(Vec::new())).await,
+    let done = match locks::without_prefetch(prepare_output(&mut job, uploads)).await {
+        Ok(()) => run_to_completion(job, watch, Role::Submitter, Ok(Vec::new())).await,
         Err(error) => Err(error),
     };
     if let Some(candidacy) = candidacy {
@@ -190,7 +212,7 @@ pub(crate) async fn step_down(
     candidacy: Box<dyn Candidacy>,
     (output, job): (&str, u64),
 ) {
-    if output::has_leftovers(cluster.files.as_ref(), output, job).await {
+    if locks::without_prefetch(output::has_leftovers(cluster.files.as_ref(), output, job)).await {
         candidacy.withdraw().await;
     } else {
         candidacy.resign().await;
@@ -212,7 +234,7 @@ pub(crate) async fn resume(
     let mut job = JobDriver::new(world, cluster, (spec, begin), machine, term);
     job.journal = Some(journal.publish_to(&job.state.recent));
     let first = job.connect_workers().await.map(|()| vec![Event::Resumed]);
-    run_to_completion(job, &Watch::default(), first).await
+    run_to_completion(job, &Watch::default(), Role::Successor, first).await
 }
 
 /// Recruits a standby, then creates the output directory and journal. In this order, a job only
@@ -249,12 +271,13 @@ async fn prepare_output(job: &mut JobDriver, uploads: Vec<Upload>) -> Result<(),
 async fn run_to_completion(
     mut job: JobDriver,
     watch: &Watch,
+    role: Role,
     first: Result<Vec<Event>, Error>,
 ) -> Result<Summary, Error> {
     let files = job.files();
     let driven = async {
         job.drive(watch, first?).await?;
-        job.finish(watch).await
+        locks::without_prefetch(job.finish(watch)).await
     };
     let finished = match driven.await {
         Err(error) => {
@@ -271,19 +294,31 @@ async fn run_to_completion(
     if matches!(finished, Err(Error::Deposed)) {
         return finished;
     }
-    // Save the history before the journal is removed, because until then a standby can take over.
-    job.save_history().await;
-    let (files, output) = (files.as_ref(), &job.spec.output);
-    let removed = match &finished {
-        Ok(_) => output::clean_up(files, output, job.id).await,
-        // Remove the output so that the job can be submitted again.
-        Err(_) => output::discard(files, output, job.id).await,
+    let cleaning = locks::without_prefetch(async {
+        // Save the history before the journal is removed, because until then a standby can take over.
+        job.save_history().await;
+        let (files, output) = (files.as_ref(), &job.spec.output);
+        match &finished {
+            Ok(_) => output::clean_up(files, output, job.id).await,
+            // Remove the output so that the job can be submitted again.
+            Err(_) => output::discard(files, output, job.id).await,
+        }
+    });
+    let removed = if role == Role::Submitter && finished.is_ok() && !job.state.followed.is_empty() {
+        job.world.until(job.world.clock.now() + CLEANUP_TIMEOUT, cleaning).await.ok()
+    } else {
+        Some(cleaning.await)
     };
-    if let Err(error) = &removed {
+    if removed.is_none() {
+        tracing::warn!(
+            "the output is complete, but its cleanup is slow; a worker will finish that"
+        );
+    }
+    if let Some(Err(error)) = &removed {
         tracing::warn!(%error, "cannot clean up after the job");
     }
     // A failed cleanup means that the session is lost. Keep the standbys, so one can clean up.
-    if removed.is_ok() || !job.is_journaled() {
+    if matches!(removed, Some(Ok(()))) || !job.is_journaled() {
         job.end().await;
     }
     if let Some(journal) = job.journal.take() {

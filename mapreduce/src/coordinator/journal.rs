@@ -15,18 +15,24 @@ use fs::InodeNo;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::scheduler::Event;
+use super::scheduler::{Event, Rules};
 use crate::{
     bug::{self, Bug},
     data::{counters::Counters, files::Files, input::plan::Split},
     error::Error,
-    protocol::{election::Term, spec::encoding::is_enveloped},
+    protocol::{
+        election::Term,
+        spec::encoding::{SHARING_VERSION, encoded_version},
+    },
 };
 
 /// The journal version. Increase it when the entry format or the state machine's behaviour changes.
-const VERSION: u32 = 6;
+const VERSION: u32 = 7;
+/// The version written for a job that workers before [`SHARING_VERSION`] may take over. It has
+/// [`Rules::Version6`].
+const UNSHARED_VERSION: u32 = 6;
 /// The version written for a job that version 4 workers may run, so that they can be its standbys.
-/// The two versions differ only in the encoding of the spec.
+/// It differs from version 6 only in the encoding of the spec.
 const BARE_SPEC_VERSION: u32 = 5;
 /// The oldest readable version. Such a job is resumed only if its replay matches the digests.
 const MIN_VERSION: u32 = 3;
@@ -56,8 +62,17 @@ pub(crate) struct Begin {
 
 impl Begin {
     pub(crate) fn new(job: u64, spec: Vec<u8>, splits: Vec<Split>, workers: Vec<String>) -> Self {
-        let version = if is_enveloped(&spec) { VERSION } else { BARE_SPEC_VERSION };
+        let version = match encoded_version(&spec) {
+            0 => BARE_SPEC_VERSION,
+            1..SHARING_VERSION => UNSHARED_VERSION,
+            _ => VERSION,
+        };
         Self { version, job, spec, splits, workers, discovers: false }
+    }
+
+    /// The rules by which the job is scheduled, whichever release coordinates it.
+    pub(crate) fn rules(&self) -> Rules {
+        if self.version <= UNSHARED_VERSION { Rules::Version6 } else { Rules::Current }
     }
 
     /// Rejects a journal whose version this release cannot read.
@@ -69,7 +84,7 @@ impl Begin {
         Err(Error::Release(format!("the journal has version {}; {supported}", self.version)))
     }
 
-    /// Whether the journal has the current version, in which case replay must match exactly.
+    /// Whether this release writes the journal's version, in which case replay must match exactly.
     pub(crate) fn is_current_version(&self) -> bool {
         (BARE_SPEC_VERSION..=VERSION).contains(&self.version)
     }

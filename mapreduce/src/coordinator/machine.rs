@@ -9,7 +9,10 @@ use std::{
 
 use world::Time;
 
-use super::scheduler::{Effect, Event, Limits, Scheduler, WorkerNo};
+use super::{
+    journal::Begin,
+    scheduler::{Effect, Event, Limits, Scheduler, WorkerNo},
+};
 use crate::{
     data::{
         counters::{Counters, JOB, name},
@@ -64,14 +67,17 @@ pub(crate) struct StateMachine {
 
 impl StateMachine {
     /// Creates the initial state of a job.
-    pub(crate) fn new(spec: &JobSpec, splits: &[Split], workers: &[String]) -> Self {
+    pub(crate) fn new(spec: &JobSpec, begin: &Begin) -> Self {
+        let Begin { splits, workers, .. } = begin;
         let limits = Limits {
+            rules: begin.rules(),
             attempts: (spec.attempts.0.max(1), spec.attempts.1.max(1)),
             worker_timeout: spec.silence,
             min_worker_timeout: MIN_WORKER_TIMEOUT,
             no_workers_timeout: NO_WORKERS_TIMEOUT,
             skip: (spec.skip, spec.skip_groups),
             backups: spec.backups,
+            lone_backups: (spec.allows_lone_backup("map"), spec.allows_lone_backup("reduce")),
             backup_delay: BACKUP_DELAY,
             locality_delay: LOCALITY_DELAY,
             early_percent: spec.early_percent,
@@ -79,7 +85,7 @@ impl StateMachine {
         let preferred_hosts = splits.iter().map(Split::preferred_hosts).collect();
         Self {
             scheduler: Scheduler::new(preferred_hosts, spec.reduces, limits),
-            workers: workers.to_vec(),
+            workers: workers.clone(),
             held: splits.iter().map(|split| (split.bytes, split.held.clone())).collect(),
             counters: BTreeMap::new(),
             accepted: BTreeMap::new(),
@@ -278,7 +284,7 @@ fn bad_record(event: &Event) -> Option<(Task, u64, String)> {
 mod tests {
     use world::Time;
 
-    use super::StateMachine;
+    use super::{Begin, StateMachine};
     use crate::{
         coordinator::scheduler::{Event, Sizes, WorkerNo},
         data::{
@@ -287,6 +293,10 @@ mod tests {
         },
         protocol::{spec::JobSpec, task::Task},
     };
+
+    fn machine_for(spec: &JobSpec, splits: &[Split], workers: &[String]) -> StateMachine {
+        StateMachine::new(spec, &Begin::new(1, spec.encode(), splits.to_vec(), workers.to_vec()))
+    }
 
     #[test]
     fn locality_bytes_follow_accepted_attempt() {
@@ -297,7 +307,7 @@ mod tests {
         };
         let splits = [split(100, 0, 80), split(50, 1, 50), Split { bytes: 7, ..Split::default() }];
         let workers = ["a".to_owned(), "b".to_owned()];
-        let mut machine = StateMachine::new(&JobSpec::default(), &splits, &workers);
+        let mut machine = machine_for(&JobSpec::default(), &splits, &workers);
         for number in 0..2 {
             let (worker, node) = (WorkerNo(number), Some(NodeNo(number)));
             let joined = Event::Joined { worker, incarnation: 1, slots: 3, node };
@@ -338,8 +348,7 @@ mod tests {
     /// A job started by an earlier release can only be resumed if this text stays the same.
     #[test]
     fn digest_input_is_stable() {
-        let mut machine =
-            StateMachine::new(&JobSpec::default(), &[Split::default()], &["w".to_owned()]);
+        let mut machine = machine_for(&JobSpec::default(), &[Split::default()], &["w".to_owned()]);
         let joined = Event::Joined { worker: WorkerNo(0), incarnation: 1, slots: 1, node: None };
         machine.apply(Time(1), joined, None);
         let text = "00000000 [Start { worker: WorkerNo(0), task: Map(0), attempt: 0, skip: [] }]";
@@ -349,7 +358,7 @@ mod tests {
     #[test]
     fn lost_worker_lists_its_attempts() {
         let workers = ["a".to_owned(), "b".to_owned()];
-        let mut machine = StateMachine::new(&JobSpec::default(), &[Split::default()], &workers);
+        let mut machine = machine_for(&JobSpec::default(), &[Split::default()], &workers);
         for worker in [WorkerNo(1), WorkerNo(0)] {
             let joined = Event::Joined { worker, incarnation: 1, slots: 1, node: None };
             machine.apply(Time(1), joined, None);
@@ -368,7 +377,7 @@ mod tests {
     #[test]
     fn record_is_skipped_after_two_failures() {
         let spec = JobSpec { skip: 5, ..JobSpec::default() };
-        let mut machine = StateMachine::new(&spec, &[Split::default()], &["w".to_owned()]);
+        let mut machine = machine_for(&spec, &[Split::default()], &["w".to_owned()]);
         let worker = WorkerNo(0);
         let joined = Event::Joined { worker, incarnation: 1, slots: 1, node: None };
         machine.apply(Time(1), joined, None);
@@ -392,7 +401,7 @@ mod tests {
 
     #[test]
     fn counts_accepted_attempts_and_digests() {
-        let new = || StateMachine::new(&JobSpec::default(), &[Split::default()], &["w".to_owned()]);
+        let new = || machine_for(&JobSpec::default(), &[Split::default()], &["w".to_owned()]);
         let (mut one, mut other) = (new(), new());
         let worker = WorkerNo(0);
         let joined = Event::Joined { worker, incarnation: 1, slots: 1, node: None };

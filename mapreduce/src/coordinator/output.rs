@@ -170,6 +170,11 @@ pub(super) async fn write_success_marker(
     if !is_owned_by(files, output, job).await.map_err(failed)? {
         return Err(output_gone(files, output, "the output parts are missing".to_owned()).await);
     }
+    // A reader may already rely on the marker, so a successor must not replace it.
+    let existing = files.stat(&success(output)).await.map_err(failed)?;
+    if existing.is_some_and(|found| found.kind == fs::Kind::File && found.size == 0) {
+        return files.settle().await.map_err(failed);
+    }
     let ino = files.create(&success(output)).await.map_err(failed)?;
     files.finish(ino).await.map_err(failed)
 }

@@ -9,13 +9,16 @@
 //! - Backup attempts follow the LATE policy (OSDI'08).
 //! - Reduces may start before all maps are done, but never displace a map.
 //! - Maps wait briefly for a worker that has their input (delay scheduling, EuroSys'10).
+//! - Tasks go to the workers that other jobs leave idle; see [`sharing`].
 //!
 //! Replaying the events reproduces the state, which makes coordinator failover possible. Running
 //! attempts end with the coordinator that started them ([`Event::Resumed`]).
 
 mod backups;
 mod failures;
+mod lone_task;
 mod query;
+mod sharing;
 mod sizes;
 mod slow_start;
 mod tasks;
@@ -46,6 +49,27 @@ const MAX_TICK_GAP: Duration = Duration::from_millis(750);
 #[serde(transparent)]
 pub(crate) struct WorkerNo(pub(crate) u32);
 
+/// The rules that a job follows from its start to its end. Other rules would give other effects, and
+/// the replay of its journal would fail.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Rules {
+    /// The rules of journals up to version 6. The job knows nothing of other jobs, and a reduce keeps
+    /// its slot when map output is lost.
+    Version6,
+    /// The rules of later journals.
+    Current,
+}
+
+/// Whether an attempt has a slot on its worker. The names are part of the journal format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum SlotState {
+    Held,
+    /// The attempt waits in its worker's queue.
+    Queued,
+    /// The attempt is a reduce, and needs no slot until all maps are done.
+    WaitsForMaps,
+}
+
 /// An input to the scheduler. The variant and field names are part of the journal format.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Event {
@@ -71,6 +95,12 @@ pub(crate) enum Event {
         lost: Vec<(u32, u32)>,
         record: Option<u64>,
     },
+    /// Other jobs hold or wait for this many of the worker's slots.
+    Load { worker: WorkerNo, others: u32 },
+    /// A worker has reported the state of an attempt.
+    Slot { worker: WorkerNo, task: Task, attempt: u32, state: SlotState },
+    /// A busy worker has returned an attempt that never had a slot.
+    Withdrawn { worker: WorkerNo, task: Task, attempt: u32 },
     /// A worker is unreachable.
     Lost { worker: WorkerNo },
     /// A worker is shutting down and has aborted its attempts.
@@ -95,6 +125,8 @@ pub(crate) enum Effect {
     Commit { task: Task, attempt: u32 },
     /// Cancel an attempt.
     Cancel { worker: WorkerNo, task: Task, attempt: u32 },
+    /// Ask for an attempt back, unless it has a slot by now. [`Event::Withdrawn`] reports success.
+    Withdraw { worker: WorkerNo, task: Task, attempt: u32 },
     /// All tasks are done.
     Finished,
     /// The job has failed.
@@ -104,6 +136,7 @@ pub(crate) enum Effect {
 /// The scheduling parameters of a job.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
+    pub(crate) rules: Rules,
     /// Maximum failed attempts per map task and per reduce task.
     pub(crate) attempts: (u32, u32),
     /// Upper bound on the worker timeout; see [`Limits::worker_timeout_at`].
@@ -117,6 +150,8 @@ pub(crate) struct Limits {
     pub(crate) skip: (u32, u32),
     /// Whether maps and reduces get backup attempts.
     pub(crate) backups: (bool, bool),
+    /// Whether that includes the only map and the only reduce of a job; see [`lone_task`].
+    pub(crate) lone_backups: (bool, bool),
     /// Minimum running time before an attempt can get a backup.
     pub(crate) backup_delay: Duration,
     /// How long an idle worker waits before taking a map whose input is on another host.
@@ -141,8 +176,32 @@ struct Running {
     since: Time,
     thousandths: u32,
     backup: bool,
-    /// A reduce that is waiting for maps and holds no slot.
-    waits: bool,
+    slot: SlotState,
+    /// Whether a map's input is on its worker's host. `None` if the task prefers no host.
+    is_local: Option<bool>,
+    /// An [`Effect::Withdraw`] was issued since the last tick.
+    is_withdrawing: bool,
+    /// For a lone task, the running time after which it gets its next backup.
+    next_backup: Duration,
+}
+
+/// Why a task is started on a worker.
+#[derive(Clone, Copy)]
+enum Reason {
+    /// The task was idle. `is_local` is as in [`Running`].
+    Idle {
+        is_local: Option<bool>,
+    },
+    Backup,
+}
+
+/// One of the passes in which [`Scheduler::assign`] offers tasks to the workers.
+#[derive(Clone, Copy)]
+struct Pass {
+    /// The tasks queue for slots that other jobs use. Otherwise they go to idle slots.
+    is_busy: bool,
+    /// Workers take only the maps whose input they have.
+    is_local: bool,
 }
 
 /// The scheduler's view of a live worker.
@@ -157,6 +216,10 @@ struct Worker {
     failures: u32,
     /// When a slot last became free.
     idle_since: Time,
+    /// The number of slots that other jobs hold or wait for.
+    others: u32,
+    /// The number of withdrawals that were open at a tick, since the worker last answered.
+    unanswered: u32,
     /// Excluded from scheduling after too many failures.
     excluded: bool,
     /// Recent map and reduce rates, in thousandths of a task per second.
@@ -164,8 +227,14 @@ struct Worker {
 }
 
 impl Worker {
+    /// Whether the job may start another attempt here, which may have to queue behind other jobs.
     fn is_free(&self) -> bool {
         !self.excluded && self.load() < self.slots as usize
+    }
+
+    /// The number of slots that no job uses or waits for.
+    fn idle_slots(&self) -> usize {
+        self.slots.saturating_sub(self.others).saturating_sub(self.load() as u32) as usize
     }
 }
 
@@ -187,6 +256,17 @@ pub(crate) struct SchedulerStats {
     pub(crate) remote: u32,
 }
 
+impl SchedulerStats {
+    /// The count to which the start of `attempt` adds.
+    fn count_of(&mut self, attempt: &Running) -> Option<&mut u32> {
+        match attempt.is_local {
+            Some(true) => Some(&mut self.local),
+            Some(false) => Some(&mut self.remote),
+            None => attempt.backup.then_some(&mut self.backups),
+        }
+    }
+}
+
 /// The scheduling state of one job.
 #[derive(Debug)]
 pub(crate) struct Scheduler {
@@ -196,6 +276,8 @@ pub(crate) struct Scheduler {
     workers: BTreeMap<WorkerNo, Worker>,
     /// Workers with a free slot.
     free: BTreeSet<WorkerNo>,
+    /// Contains every worker on which an attempt is [`SlotState::Queued`].
+    queued_on: BTreeSet<WorkerNo>,
     /// All maps are done.
     reducing: bool,
     /// No worker has room for another early reduce.
@@ -221,6 +303,7 @@ impl Scheduler {
             reduces: Tasks::new(vec![Vec::new(); reduces as usize]),
             workers: BTreeMap::new(),
             free: BTreeSet::new(),
+            queued_on: BTreeSet::new(),
             reducing,
             reduces_saturated: false,
             no_workers_since: None,
@@ -266,6 +349,15 @@ impl Scheduler {
                 let failure = FailureInfo { reason, record, lost: !lost.is_empty() };
                 self.on_failed(now, worker, (task, attempt), failure, &mut effects);
             }
+            Event::Load { worker, others } => self.on_load(now, worker, others),
+            Event::Slot { worker, task, attempt, state } => {
+                self.record_heartbeat(now, worker);
+                self.on_slot(now, worker, (task, attempt), state);
+            }
+            Event::Withdrawn { worker, task, attempt } => {
+                self.record_heartbeat(now, worker);
+                self.on_withdrawn(worker, task, attempt);
+            }
             Event::Lost { worker } => {
                 self.remove_worker(now, worker, Departure::Lost("was lost"), &mut effects);
             }
@@ -277,6 +369,7 @@ impl Scheduler {
         }
         if self.over.is_none() {
             self.assign(now, &mut effects);
+            self.withdraw_for_idle_slots(now, &mut effects);
         }
         effects
     }
@@ -286,6 +379,19 @@ impl Scheduler {
             Task::Map(number) => (&mut self.maps, number),
             Task::Reduce(number) => (&mut self.reduces, number),
         }
+    }
+
+    fn table_of(&self, task: Task) -> (&Tasks, u32) {
+        match task {
+            Task::Map(number) => (&self.maps, number),
+            Task::Reduce(number) => (&self.reduces, number),
+        }
+    }
+
+    /// The worker and number of each running attempt of `task`, oldest first.
+    fn runners(&self, task: Task) -> &[(WorkerNo, u32)] {
+        let (tasks, number) = self.table_of(task);
+        tasks.runners(number)
     }
 
     /// Whether the task writes a part of the job's output.
@@ -337,6 +443,8 @@ impl Scheduler {
             last_heartbeat: now,
             failures: 0,
             idle_since: now,
+            others: 0,
+            unanswered: 0,
             excluded: false,
             rates: (None, None),
         };
@@ -357,6 +465,7 @@ impl Scheduler {
     fn record_heartbeat(&mut self, now: Time, worker: WorkerNo) {
         if let Some(worker) = self.workers.get_mut(&worker) {
             worker.last_heartbeat = now;
+            worker.unanswered = 0;
         }
     }
 
@@ -447,6 +556,7 @@ impl Scheduler {
 
     fn tick(&mut self, now: Time, effects: &mut Vec<Effect>) {
         self.discount_pause(now);
+        self.forget_withdrawals();
         let worker_timeout = self.limits.worker_timeout_at(now);
         let silent: Vec<_> = self
             .workers
@@ -483,8 +593,22 @@ impl Scheduler {
         if self.maps.idle() == 0 && (!maps_done || self.reduces.idle() == 0) {
             return self.start_early_reduces(now, effects);
         }
+        // Before the first tick, an idle worker may simply not have answered yet.
+        let may_queue = self.last_tick.is_some();
+        for is_busy in [false, true].into_iter().filter(|is_busy| may_queue || !is_busy) {
+            if self.limits.rules == Rules::Current {
+                self.offer_tasks(now, Pass { is_busy, is_local: true }, effects);
+            }
+            self.offer_tasks(now, Pass { is_busy, is_local: false }, effects);
+        }
+        self.start_early_reduces(now, effects);
+    }
+
+    /// Gives one task in turn to each worker of the `pass`, until none takes another.
+    fn offer_tasks(&mut self, now: Time, pass: Pass, effects: &mut Vec<Effect>) {
+        let takes_part = |info: &Worker| info.is_free() && (info.idle_slots() == 0) == pass.is_busy;
         let order = |number: &WorkerNo| {
-            let info = self.workers.get(number)?;
+            let info = self.workers.get(number).filter(|info| takes_part(info))?;
             Some((info.failures, info.load(), *number))
         };
         let mut free: Vec<_> = self.free.iter().filter_map(order).collect();
@@ -492,15 +616,17 @@ impl Scheduler {
             free.sort_unstable();
             let mut still_free = Vec::new();
             for (failures, load, worker) in free {
-                let Some(task) = self.pick(now, worker) else { continue };
-                self.start(now, worker, task, false, effects);
-                if self.workers.get(&worker).is_some_and(Worker::is_free) {
+                let Some((task, is_local)) = self.pick(now, worker) else { continue };
+                if pass.is_local && is_local != Some(true) {
+                    continue;
+                }
+                self.start(now, worker, task, Reason::Idle { is_local }, effects);
+                if self.workers.get(&worker).is_some_and(takes_part) {
                     still_free.push((failures, load + 1, worker));
                 }
             }
             free = still_free;
         }
-        self.start_early_reduces(now, effects);
     }
 
     /// A filter for the tasks that `worker` may run. A task avoids the workers on which it has
@@ -514,24 +640,25 @@ impl Scheduler {
         }
     }
 
-    /// Picks a task for a free worker.
-    fn pick(&mut self, now: Time, worker: WorkerNo) -> Option<Task> {
+    /// Whether a worker has waited long enough for a map whose input it has.
+    fn has_waited(&self, now: Time, worker: &Worker) -> bool {
+        // A remote map gains little from a queue, so a busy worker waits longer.
+        let factor = if worker.idle_slots() == 0 { 2 } else { 1 };
+        now.since(worker.idle_since) >= self.limits.locality_delay * factor
+    }
+
+    /// Picks a task for a free worker. Also returns whether its input is local.
+    fn pick(&self, now: Time, worker: WorkerNo) -> Option<(Task, Option<bool>)> {
         let info = self.workers.get(&worker)?;
-        let waited = now.since(info.idle_since) >= self.limits.locality_delay;
+        let waited = self.has_waited(now, info);
         if let Some((map, local)) = self.maps.pick(info.node, waited, self.eligible_for(worker)) {
-            match local {
-                Some(true) => self.stats.local += 1,
-                Some(false) => self.stats.remote += 1,
-                None => {}
-            }
-            return Some(Task::Map(map));
+            return Some((Task::Map(map), local));
         }
         if !self.reducing {
             return None;
         }
-        self.reduces
-            .pick(None, true, self.eligible_for(worker))
-            .map(|(reduce, _)| Task::Reduce(reduce))
+        let (reduce, _) = self.reduces.pick(None, true, self.eligible_for(worker))?;
+        Some((Task::Reduce(reduce), None))
     }
 
     fn start(
@@ -539,14 +666,36 @@ impl Scheduler {
         now: Time,
         worker: WorkerNo,
         task: Task,
-        backup: bool,
+        reason: Reason,
         effects: &mut Vec<Effect>,
     ) {
         let (tasks, number) = self.tasks(task);
         let (attempt, skip) = tasks.begin(number, worker);
+        let (backup, is_local) = match reason {
+            Reason::Idle { is_local } => (false, is_local),
+            Reason::Backup => (true, None),
+        };
         if let Some(info) = self.workers.get_mut(&worker) {
-            let waits = matches!(task, Task::Reduce(_)) && !self.reducing;
-            let running = Running { since: now, thousandths: 0, backup, waits };
+            let slot = if matches!(task, Task::Reduce(_)) && !self.reducing {
+                SlotState::WaitsForMaps
+            } else if info.idle_slots() > 0 {
+                SlotState::Held
+            } else {
+                self.queued_on.insert(worker);
+                SlotState::Queued
+            };
+            let running = Running {
+                since: now,
+                thousandths: 0,
+                backup,
+                slot,
+                is_local,
+                is_withdrawing: false,
+                next_backup: self.limits.backup_delay,
+            };
+            if let Some(count) = self.stats.count_of(&running) {
+                *count += 1;
+            }
             info.running.insert((task, attempt), running);
         }
         self.update_free(worker);

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::proto;
 
-/// Maximum number of counters per job. User programs create counters, so further ones are dropped.
-const MAX_COUNTERS: usize = 1000;
+/// Maximum number of counters that a job's programs can create. Further ones are dropped.
+pub(crate) const MAX_COUNTERS: usize = 1000;
 /// Maximum length of a group or counter name in bytes.
 const MAX_NAME_BYTES: usize = 256;
 
@@ -48,12 +48,61 @@ pub(crate) mod name {
     pub(crate) const LOCAL_BYTES: &str = "Data-local bytes";
     /// In [`super::JOB`]: the remaining input bytes, for splits whose location is known.
     pub(crate) const REMOTE_BYTES: &str = "Remote bytes";
+    /// In [`super::JOB`]: changes to counters beyond [`super::MAX_COUNTERS`].
+    pub(crate) const DROPPED_UPDATES: &str = "Dropped counter updates";
+    /// In [`super::JOB`]: programs that failed inside a pipe, without failing their attempt.
+    pub(crate) const FAILED_PIPE_STAGES: &str = "Failed pipe stages";
+    /// In [`super::SKIPPING`].
+    pub(crate) const PROCESSED_RECORDS: &str = "MapProcessedRecords";
+    /// In [`super::SKIPPING`].
+    pub(crate) const PROCESSED_GROUPS: &str = "ReduceProcessedGroups";
     /// In [`super::BYTES`].
     pub(crate) const BYTES_READ: &str = "Bytes read";
     /// In [`super::BYTES`].
     pub(crate) const BYTES_WRITTEN: &str = "Bytes written";
     /// In [`super::BYTES`].
     pub(crate) const FILES_READ: &str = "Files read";
+}
+
+/// The counters that the job itself reads or writes, which the limit never drops. They are listed by
+/// name, because programs can add to these groups.
+const OWN: [(&str, &[&str]); 4] = [
+    (
+        FRAMEWORK,
+        &[
+            name::MAP_INPUT_RECORDS,
+            name::MAP_OUTPUT_RECORDS,
+            name::MAP_OUTPUT_BYTES,
+            name::MATERIALIZED_BYTES,
+            name::COMBINE_INPUT,
+            name::COMBINE_OUTPUT,
+            name::SPILLED,
+            name::SHUFFLED_BYTES,
+            name::REDUCE_GROUPS,
+            name::REDUCE_RECORDS,
+            name::OUTPUT_RECORDS,
+            name::SKIPPED,
+            name::SKIPPED_GROUPS,
+            name::SKIPPED_VALUES,
+        ],
+    ),
+    (
+        JOB,
+        &[
+            name::LOCAL_MAPS,
+            name::REMOTE_MAPS,
+            name::LOCAL_BYTES,
+            name::REMOTE_BYTES,
+            name::DROPPED_UPDATES,
+            name::FAILED_PIPE_STAGES,
+        ],
+    ),
+    (BYTES, &[name::BYTES_READ, name::BYTES_WRITTEN, name::FILES_READ]),
+    (SKIPPING, &[name::PROCESSED_RECORDS, name::PROCESSED_GROUPS]),
+];
+
+fn is_own(group: &str, name: &str) -> bool {
+    OWN.iter().any(|(own, names)| *own == group && names.contains(&name))
 }
 
 /// Counters by group and name.
@@ -102,20 +151,28 @@ impl Counters {
 
     /// Adds a signed amount, because programs may decrement counters.
     pub(crate) fn change(&mut self, group: &str, name: &str, amount: i64) {
+        let (group, name) = (truncate_name(group), truncate_name(name));
         if let Some(value) = self.groups.get_mut(group).and_then(|names| names.get_mut(name)) {
             *value = value.saturating_add(amount);
             return;
         }
-        let existing: usize = self.groups.values().map(BTreeMap::len).sum();
-        if existing >= MAX_COUNTERS {
-            return;
+        if self.is_full() && !is_own(group, name) {
+            return self.change(JOB, name::DROPPED_UPDATES, 1);
         }
-        let names = self.groups.entry(truncate_name(group).to_owned()).or_default();
-        let value = names.entry(truncate_name(name).to_owned()).or_default();
-        *value = value.saturating_add(amount);
+        self.groups.entry(group.to_owned()).or_default().insert(name.to_owned(), amount);
+    }
+
+    /// Whether the programs have created [`MAX_COUNTERS`].
+    fn is_full(&self) -> bool {
+        let all: usize = self.groups.values().map(BTreeMap::len).sum();
+        let own = OWN.iter().filter_map(|(group, names)| Some((self.groups.get(*group)?, names)));
+        let own =
+            own.map(|(found, names)| names.iter().filter(|it| found.contains_key(**it)).count());
+        all - own.sum::<usize>() >= MAX_COUNTERS
     }
 
     pub(crate) fn count(&mut self, name: &str, amount: u64) {
+        debug_assert!(is_own(FRAMEWORK, name), "{name} is missing from OWN");
         if amount > 0 {
             self.add(FRAMEWORK, name, amount);
         }
@@ -156,7 +213,7 @@ impl From<&proto::Counters> for Counters {
 
 #[cfg(test)]
 mod tests {
-    use super::{Counters, MAX_COUNTERS, MAX_NAME_BYTES};
+    use super::{Counters, FRAMEWORK, JOB, MAX_COUNTERS, MAX_NAME_BYTES, OWN, name};
     use crate::proto;
 
     #[test]
@@ -178,12 +235,33 @@ mod tests {
     }
 
     #[test]
+    fn own_counters_survive_the_limit_in_every_sum() {
+        let attempt = |group: &str| {
+            let mut counters = Counters::default();
+            (0..MAX_COUNTERS).for_each(|number| counters.add(group, &number.to_string(), 1));
+            for (group, names) in OWN {
+                names.iter().for_each(|name| counters.add(group, name, 1));
+            }
+            Counters::from(&proto::Counters::from(&counters))
+        };
+        let mut sum = attempt(FRAMEWORK);
+        sum.merge(&attempt("A"));
+        for (group, names) in OWN {
+            for name in names {
+                let dropped = if *name == name::DROPPED_UPDATES { MAX_COUNTERS as i64 } else { 0 };
+                assert_eq!(sum.get(group, name), 2 + dropped, "{name}");
+            }
+        }
+    }
+
+    #[test]
     fn counter_count_and_names_are_limited() {
         let mut counters = Counters::default();
         for number in 0..3000 {
             counters.add("g", &format!("{number}{}", "\u{e9}".repeat(400)), 1);
         }
-        assert_eq!(counters.iter().count(), MAX_COUNTERS);
+        assert_eq!(counters.iter().filter(|(group, ..)| *group == "g").count(), MAX_COUNTERS);
+        assert_eq!(counters.get(JOB, name::DROPPED_UPDATES), 2000);
         assert!(counters.iter().all(|(_, name, _)| name.len() <= MAX_NAME_BYTES));
     }
 }

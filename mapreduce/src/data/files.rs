@@ -2,6 +2,7 @@
 //! so that tests can implement it.
 
 pub(crate) mod local;
+pub(crate) mod locks;
 pub(crate) mod user;
 mod volume;
 

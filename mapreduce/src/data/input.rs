@@ -1,6 +1,7 @@
 //! Job input: finding files, planning splits, decoding them, and parsing records.
 
 pub(crate) mod bzip2;
+pub(crate) mod csv;
 mod decode;
 pub(crate) mod detect;
 pub(crate) mod find;

@@ -1,19 +1,21 @@
 //! The job history: final job statuses and the logs of finished attempts, stored in the file system
 //! so that they outlive the workers.
 //!
-//! Each worker writes logs to its own directory, so workers do not contend for locks.
+//! Each worker writes logs to its own directory, so workers do not contend for locks. Every access
+//! ends by releasing its locks, because the end of each job needs them.
 
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use fs::{InodeNo, Kind};
+use parking_lot::Mutex;
 use world::{Wall, World};
 
 use super::progress::JobStatus;
 use crate::{
     data::{
         counters::Counters,
-        files::{Files, Stat, User, user},
+        files::{Files, Stat, User, locks, user},
     },
     proto::{JobRow, Log},
 };
@@ -60,7 +62,9 @@ impl History {
         let worker_dir = crc_fast::crc32_iscsi(place.as_bytes());
         let directory = format!("{LOGS_DIR}/{job:016x}/{worker_dir:08x}");
         let text = [WORKER_PREFIX.as_bytes(), place.as_bytes(), b"\n", tail(text)].concat();
-        self.write(&directory, label, text).await
+        let written = self.write(&directory, label, text).await;
+        locks::release_path(&self.files, "/", &format!("{directory}/{label}")).await;
+        written
     }
 
     /// Saves the final status of a job and deletes the oldest jobs beyond [`MAX_JOBS`].
@@ -68,78 +72,66 @@ impl History {
         // The names sort by time.
         let name = format!("{:015}-{job:016x}", millis(self.world.clock.wall()));
         self.write(FINISHED_DIR, &name, view).await?;
-        let mut entries = self.reader().entries().await?;
+        let mut entries = self.reading(FINISHED_DIR, Reader::entries).await?;
         // An earlier coordinator may have saved a status for the same job before it died.
-        for (_, _, duplicate, _) in
-            entries.extract_if(.., |entry| entry.1 == job && entry.2 != name)
-        {
-            self.files.remove(&format!("{FINISHED_DIR}/{duplicate}")).await?;
+        let duplicates: Vec<_> =
+            entries.extract_if(.., |entry| entry.1 == job && entry.2 != name).collect();
+        let has_removals = !duplicates.is_empty() || entries.len() > MAX_JOBS;
+        for (_, _, duplicate, _) in duplicates {
+            self.remove(&format!("{FINISHED_DIR}/{duplicate}")).await?;
         }
         for (_, job, name, _) in entries.iter().rev().skip(MAX_JOBS) {
             // The status goes last, because nothing else leads to the logs.
-            match self.files.remove(&format!("{LOGS_DIR}/{job:016x}")).await {
-                Ok(()) | Err(fs::Error::NotFound) => {}
-                Err(error) => return Err(error),
-            }
-            self.files.remove(&format!("{FINISHED_DIR}/{name}")).await?;
+            self.remove(&format!("{LOGS_DIR}/{job:016x}")).await?;
+            self.remove(&format!("{FINISHED_DIR}/{name}")).await?;
+        }
+        if has_removals {
+            locks::release_path(&self.files, "/", LOGS_DIR).await;
+            locks::release_path(&self.files, "/", FINISHED_DIR).await;
         }
         Ok(())
     }
 
     /// The finished jobs, oldest first.
     pub(crate) async fn rows(&self) -> Result<Vec<JobRow>, fs::Error> {
-        let reader = self.reader();
         let now = millis(self.world.clock.wall());
-        let mut rows = Vec::new();
-        for (ended, job, _, stat) in reader.entries().await? {
-            let view = reader.read(stat, MAX_STATUS_BYTES).await?;
-            rows.push(JobRow { job, view, over: true, age_ms: now.saturating_sub(ended) });
-        }
-        Ok(rows)
+        self.reading(FINISHED_DIR, async |reader| reader.rows(now).await).await
     }
 
     /// The final status of a finished job.
     pub(crate) async fn find(&self, job: u64) -> Result<Option<JobStatus>, fs::Error> {
-        let reader = self.reader();
-        let entries = reader.entries().await?.into_iter().rev().find(|entry| entry.1 == job);
-        let Some((.., stat)) = entries else { return Ok(None) };
-        Ok(serde_json::from_slice(&reader.read(stat, MAX_STATUS_BYTES).await?).ok())
+        self.reading(FINISHED_DIR, async |reader| reader.find(job).await).await
     }
 
     /// The saved logs of a job's finished attempts.
     pub(crate) async fn logs(&self, job: u64) -> Result<Vec<Log>, fs::Error> {
-        let reader = self.reader();
-        let mut logs = Vec::new();
-        let mut remaining = MAX_JOB_LOG_BYTES;
-        for (_, worker_dir) in reader.list(&format!("{LOGS_DIR}/{job:016x}")).await? {
-            for entry in reader.files.list(worker_dir.ino).await? {
-                if remaining == 0 {
-                    return Ok(logs);
-                }
-                let text = reader
-                    .read(entry.stat, (MAX_LOG_BYTES + MAX_STATUS_BYTES as usize) as u64)
-                    .await?;
-                let end = text.iter().position(|byte| *byte == b'\n').unwrap_or(text.len());
-                let first = String::from_utf8_lossy(&text[..end]);
-                let place = first.strip_prefix(WORKER_PREFIX).unwrap_or_default().to_owned();
-                let text = &text[text.len().min(end + 1)..];
-                let text = text[text.len() - text.len().min(remaining)..].to_vec();
-                remaining -= text.len();
-                let label = String::from_utf8_lossy(&entry.name).into_owned();
-                logs.push(Log { label, text, place });
-            }
-        }
-        Ok(logs)
+        let directory = format!("{LOGS_DIR}/{job:016x}");
+        self.reading(&directory, async |reader| reader.logs(&directory).await).await
     }
 
-    fn reader(&self) -> Reader {
-        Reader { files: user::for_root(&self.files) }
+    /// Calls `read`, which reads below `directory`, and then releases the locks that it took.
+    async fn reading<T>(&self, directory: &str, read: impl AsyncFnOnce(&Reader) -> T) -> T {
+        let reader = Reader { files: user::for_root(&self.files), listed: Mutex::default() };
+        let result = locks::without_prefetch(read(&reader)).await;
+        let listed = reader.listed.into_inner();
+        let files = &self.files;
+        tokio::join!(locks::release(files, &listed), locks::release_path(files, "/", directory));
+        result
+    }
+
+    async fn remove(&self, path: &str) -> Result<(), fs::Error> {
+        match locks::without_prefetch(self.files.remove(path)).await {
+            Err(fs::Error::NotFound) => Ok(()),
+            removed => removed,
+        }
     }
 
     async fn write(&self, directory: &str, name: &str, text: Vec<u8>) -> Result<(), fs::Error> {
-        self.files.make_directories(directory).await?;
-        let ino: InodeNo =
-            self.files.create_for(&format!("{directory}/{name}"), &self.writer).await?;
+        let ino = locks::without_prefetch(async {
+            self.files.make_directories(directory).await?;
+            self.files.create_for(&format!("{directory}/{name}"), &self.writer).await
+        })
+        .await?;
         let written = self.files.write(ino, 0, text.into()).await;
         let finished = self.files.finish(ino).await;
         written.and(finished)
@@ -149,9 +141,48 @@ impl History {
 /// Reads the history for one request. Other workers remove old entries meanwhile.
 struct Reader {
     files: Arc<dyn Files>,
+    /// The entries of the directories that were listed.
+    listed: Mutex<Vec<InodeNo>>,
 }
 
 impl Reader {
+    async fn rows(&self, now: u64) -> Result<Vec<JobRow>, fs::Error> {
+        let mut rows = Vec::new();
+        for (ended, job, _, stat) in self.entries().await? {
+            let view = self.read(stat, MAX_STATUS_BYTES).await?;
+            rows.push(JobRow { job, view, over: true, age_ms: now.saturating_sub(ended) });
+        }
+        Ok(rows)
+    }
+
+    async fn find(&self, job: u64) -> Result<Option<JobStatus>, fs::Error> {
+        let entries = self.entries().await?.into_iter().rev().find(|entry| entry.1 == job);
+        let Some((.., stat)) = entries else { return Ok(None) };
+        Ok(serde_json::from_slice(&self.read(stat, MAX_STATUS_BYTES).await?).ok())
+    }
+
+    /// The logs in the `directory` of a job.
+    async fn logs(&self, directory: &str) -> Result<Vec<Log>, fs::Error> {
+        let mut logs = Vec::new();
+        let mut remaining = MAX_JOB_LOG_BYTES;
+        for (_, worker_dir) in self.list(directory).await? {
+            for (label, stat) in self.list_inode(worker_dir.ino).await? {
+                if remaining == 0 {
+                    return Ok(logs);
+                }
+                let text = self.read(stat, MAX_LOG_BYTES as u64 + MAX_STATUS_BYTES).await?;
+                let end = text.iter().position(|byte| *byte == b'\n').unwrap_or(text.len());
+                let first = String::from_utf8_lossy(&text[..end]);
+                let place = first.strip_prefix(WORKER_PREFIX).unwrap_or_default().to_owned();
+                let text = &text[text.len().min(end + 1)..];
+                let text = text[text.len() - text.len().min(remaining)..].to_vec();
+                remaining -= text.len();
+                logs.push(Log { label, text, place });
+            }
+        }
+        Ok(logs)
+    }
+
     /// The finish time, job ID, file name and attributes of each entry, oldest first.
     async fn entries(&self) -> Result<Vec<(u64, u64, String, Stat)>, fs::Error> {
         let parse = |(name, stat): (String, Stat)| {
@@ -167,7 +198,13 @@ impl Reader {
         let Some(Stat { ino, kind: Kind::Directory, .. }) = self.files.stat(path).await? else {
             return Ok(Vec::new());
         };
-        let listing = self.files.list(ino).await?.into_iter();
+        self.list_inode(ino).await
+    }
+
+    async fn list_inode(&self, directory: InodeNo) -> Result<Vec<(String, Stat)>, fs::Error> {
+        let listing = self.files.list(directory).await?;
+        self.listed.lock().extend(listing.iter().map(|entry| entry.stat.ino));
+        let listing = listing.into_iter();
         let name = |name: &Bytes| String::from_utf8_lossy(name).into_owned();
         let mut names: Vec<_> = listing.map(|entry| (name(&entry.name), entry.stat)).collect();
         names.sort_unstable_by(|a, b| a.0.cmp(&b.0));

@@ -4,6 +4,7 @@
 mod arguments;
 mod formats;
 mod programs;
+pub(crate) mod shipping;
 mod shuffle;
 mod words;
 
@@ -14,12 +15,13 @@ use std::{
 
 use super::{
     spec::{JobSpec, Program},
-    streaming::{ShippedFile, Streaming, lines::Format, properties},
+    streaming::{InputClass, ShippedFile, Streaming, lines::Format, properties},
 };
 use crate::{data::input::record::RecordFormat, error::Error};
 pub use arguments::USAGE;
 use arguments::usage;
-use programs::{default_name, ship_program};
+use programs::default_name;
+use shipping::ship_program;
 
 const MIB: u64 = 1 << 20;
 /// Whether the mapper reads only the value of each record.
@@ -181,7 +183,8 @@ impl RawOptions {
             Some(text) => RecordFormat::Delimited(unescape(text)),
         };
         match format.rsplit('.').next().unwrap_or(format) {
-            "TextInputFormat" | "StreamInputFormat" => Ok((lines, None)),
+            "TextInputFormat" | "StreamInputFormat" | "CombineTextInputFormat" => Ok((lines, None)),
+            _ if self.input_class() == InputClass::Csv => Ok((lines, None)),
             "KeyValueTextInputFormat" => {
                 let name = "mapreduce.input.keyvaluelinerecordreader.key.value.separator";
                 let separator = self.get(name).unwrap_or("\t").to_owned();
@@ -281,7 +284,7 @@ impl RawOptions {
         let mut give = self.give.clone();
         let Streaming { mapper, combiner, reducer, map_debug, reduce_debug, .. } = &mut programs;
         for command in [mapper, combiner, reducer, map_debug, reduce_debug] {
-            ship_program(command, &mut give);
+            ship_program(command, &mut give, self.give.len());
         }
         let (skip, skip_groups) = self.skip()?;
         let encodings = programs.encodings;
@@ -294,8 +297,8 @@ impl RawOptions {
             records,
             shuffle: Some(self.shuffle(encodings.map_output)?),
             split_bytes: self.split_bytes()?,
-            // Each task reads one file, because the file name is in its environment.
-            together: false,
+            // By default each task reads one file, because the file name is in its environment.
+            together: self.input_class() == InputClass::CombineText,
             hidden: false,
             nested: self.flag(nested, false),
             attempts: self.attempts()?,

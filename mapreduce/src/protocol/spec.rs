@@ -9,7 +9,10 @@ use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::{streaming::Streaming, task::default_timeout};
+use super::{
+    streaming::{Streaming, properties},
+    task::default_timeout,
+};
 use crate::{
     data::{
         files::User,
@@ -187,6 +190,21 @@ pub fn weight(priority: &str) -> Option<u32> {
 }
 
 impl JobSpec {
+    /// The programs of a streaming job.
+    pub(crate) fn streaming(&self) -> Option<&Streaming> {
+        match &self.program {
+            Program::Streaming(streaming) => Some(streaming),
+            Program::Native { .. } => None,
+        }
+    }
+
+    /// Whether the only task of `kind` (`map` or `reduce`) may get a backup without evidence that it
+    /// is slow. A streaming job must ask for that, because a lone script often has side effects.
+    pub(crate) fn allows_lone_backup(&self, kind: &str) -> bool {
+        let asked = properties::get(&self.properties, &format!("mapreduce.{kind}.speculative"));
+        self.streaming().is_none() || asked.is_some_and(|it| it.trim().eq_ignore_ascii_case("true"))
+    }
+
     /// Validates the spec.
     pub(crate) fn check(&self) -> Result<(), Error> {
         let bad = |text: &str| Err(Error::Spec(text.to_owned()));
@@ -214,6 +232,23 @@ impl JobSpec {
                 bad("the record delimiter is empty")
             }
             _ => self.check_formats(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn streaming_job_must_ask_for_a_lone_backup() {
+        assert!(super::JobSpec::default().allows_lone_backup("map"));
+        for (option, expected) in [
+            ("-verbose", [false, false]),
+            ("-Dmapreduce.reduce.speculative=true", [false, true]),
+            ("-Dmapred.map.tasks.speculative.execution=true", [true, false]),
+        ] {
+            let words = ["-input", "/a", "-output", "/b", option].map(str::to_owned);
+            let spec = crate::streaming_options(&words).unwrap().spec;
+            assert_eq!(["map", "reduce"].map(|kind| spec.allows_lone_backup(kind)), expected);
         }
     }
 }

@@ -6,7 +6,9 @@ pub(crate) mod encoding;
 pub(crate) mod java;
 pub(crate) mod lines;
 pub(crate) mod pack;
+pub(crate) mod pipes;
 pub(crate) mod properties;
+pub(crate) mod scripts;
 mod typed_bytes;
 
 use std::{
@@ -41,6 +43,19 @@ pub struct ShippedFile {
     pub archive: bool,
 }
 
+/// What `-inputformat` selects, beyond the format of the records.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum InputClass {
+    /// The option was not given.
+    #[default]
+    Unspecified,
+    /// Several files may share a map.
+    CombineText,
+    /// Each map reads the header of its file, and whole CSV records.
+    Csv,
+    Other,
+}
+
 /// The programs and line formats of a streaming job. Serialized in the job spec.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Streaming {
@@ -73,6 +88,11 @@ pub struct Streaming {
     /// With `key_value`, the mapper reads only the values, as text.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) omits_key: bool,
+    #[serde(default)]
+    pub(crate) input_class: InputClass,
+    /// The commands are `bash -c TEXT`, and fail if any program in the text fails.
+    #[serde(default)]
+    pub(crate) is_strict_shell: bool,
     /// Whether a non-zero exit code fails the attempt.
     pub(crate) exit_counts: bool,
     /// A program is killed if it does not read, write or report for this long. Zero means never.
@@ -86,6 +106,17 @@ pub struct Streaming {
 }
 
 impl Streaming {
+    /// Whether the job has an option that workers before spec version 9 would ignore.
+    pub(crate) fn has_version_9_options(&self) -> bool {
+        self.is_strict_shell
+            || matches!(self.input_class, InputClass::CombineText | InputClass::Csv)
+    }
+
+    /// The commands of the mapper, the combiner and the reducer.
+    pub(crate) fn commands(&self) -> impl Iterator<Item = &CommandLine> {
+        [&self.mapper, &self.combiner, &self.reducer].into_iter().flatten()
+    }
+
     /// Checks that each shipped file gets its own entry in the working directory. Any other name
     /// would let a job write elsewhere on the worker.
     pub(crate) fn check(&self) -> Result<(), Error> {
@@ -125,6 +156,8 @@ impl Default for Streaming {
             key_value: None,
             with_offset: false,
             omits_key: false,
+            input_class: InputClass::default(),
+            is_strict_shell: false,
             exit_counts: true,
             timeout: default_timeout(),
             memory: (None, None),

@@ -1,28 +1,21 @@
 //! The state that a running attempt shares with its worker: progress, status, cancellation, and
 //! notices of new map outputs.
 
-use std::{
-    collections::VecDeque,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
-    },
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
 };
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-use super::watchdog::Watchdog;
+use super::{stderr_tail::StderrTail, watchdog::Watchdog};
 use crate::{
     data::counters::{Counters, name},
     error::Error,
-    proto::{Piece, Source},
+    proto::{Piece, SlotState, Source},
 };
 
-/// Number of standard error lines included in a program's failure message.
-const TAIL_LINES: usize = 10;
-/// Maximum length of each of those lines.
-const MAX_TAIL_LINE_BYTES: usize = 500;
 /// Maximum length of a program's status message.
 const MAX_STATUS_BYTES: usize = 200;
 /// Maximum length of a key in an error message.
@@ -44,17 +37,17 @@ pub(crate) struct AttemptMonitor {
     /// The counters reported by the program so far.
     pub(crate) counters: Mutex<Counters>,
     status: Mutex<String>,
-    /// The last lines of standard error.
-    tail: Mutex<VecDeque<String>>,
+    pub(crate) stderr: Mutex<StderrTail>,
     /// The attempt has failed in a way that no retry can change.
     fatal: AtomicBool,
     cancelled: AtomicBool,
     cancel: Notify,
+    withdraw: Notify,
     feed: Mutex<NewSources>,
     sources_added: Notify,
-    /// True once a reduce has been sent the locations of all map outputs.
+    /// True while a reduce has been sent the locations of all map outputs.
     complete: watch::Sender<bool>,
-    has_slot: AtomicBool,
+    slot_state: Mutex<SlotState>,
 }
 
 /// Map output locations that a reduce has received but not yet processed.
@@ -63,6 +56,8 @@ pub(crate) struct NewSources {
     pub(crate) sources: Vec<Source>,
     /// No more locations will follow.
     pub(crate) complete: bool,
+    /// The highest `FeedRequest::sequence` so far.
+    sequence: u64,
 }
 
 /// The record or key group that a user function is processing. Stored outside the function's thread
@@ -184,37 +179,54 @@ impl AttemptMonitor {
         }
     }
 
-    /// Passes more map output locations to a reduce.
-    pub(crate) fn feed(&self, sources: Vec<Source>, complete: bool) {
+    /// Withdraws the attempt if it is waiting for a slot right now.
+    pub(crate) fn withdraw(&self) {
+        self.withdraw.notify_waiters();
+    }
+
+    /// Completes at the next call of [`Self::withdraw`].
+    pub(crate) async fn withdrawn(&self) {
+        self.withdraw.notified().await;
+    }
+
+    /// Passes more map output locations to a reduce. The arguments are those of a `FeedRequest`.
+    pub(crate) fn feed(&self, sources: Vec<Source>, complete: bool, sequence: u64) {
         let mut feed = self.feed.lock();
         feed.sources.extend(sources);
-        feed.complete |= complete;
-        self.sources_added.notify_one();
-        if complete {
-            self.complete.send_replace(true);
+        if sequence > feed.sequence {
+            feed.sequence = sequence;
+            feed.complete = complete;
+        } else if feed.sequence == 0 {
+            feed.complete |= complete;
         }
+        self.sources_added.notify_one();
+        self.complete.send_replace(feed.complete);
     }
 
-    /// Completes when a reduce has been sent the locations of all map outputs.
-    pub(crate) async fn complete(&self) {
+    /// Whether a reduce has been sent the locations of all map outputs.
+    pub(crate) fn is_complete(&self) -> bool {
+        *self.complete.borrow()
+    }
+
+    /// Waits until [`Self::is_complete`] returns `wanted`.
+    pub(crate) async fn until_complete_is(&self, wanted: bool) {
         // Cannot fail, because `self` owns the sender.
-        let _ = self.complete.subscribe().wait_for(|complete| *complete).await;
+        let _ = self.complete.subscribe().wait_for(|complete| *complete == wanted).await;
     }
 
-    /// Records that the attempt now holds a slot.
-    pub(crate) fn take_slot(&self) {
-        self.has_slot.store(true, Ordering::Relaxed);
+    pub(crate) fn set_slot_state(&self, state: SlotState) {
+        *self.slot_state.lock() = state;
     }
 
-    pub(crate) fn has_slot(&self) -> bool {
-        self.has_slot.load(Ordering::Relaxed)
+    pub(crate) fn slot_state(&self) -> SlotState {
+        *self.slot_state.lock()
     }
 
     /// Waits for new map output locations and takes them.
     pub(crate) async fn next_sources(&self) -> NewSources {
         self.sources_added.notified().await;
         let mut feed = self.feed.lock();
-        NewSources { sources: std::mem::take(&mut feed.sources), complete: feed.complete }
+        NewSources { sources: std::mem::take(&mut feed.sources), ..*feed }
     }
 
     pub(crate) fn set_status(&self, status: &str) {
@@ -227,21 +239,5 @@ impl AttemptMonitor {
     /// The program's last status message.
     pub(crate) fn status(&self) -> String {
         self.status.lock().clone()
-    }
-
-    /// Records a line of the program's standard error.
-    pub(crate) fn record_stderr(&self, line: &[u8]) {
-        let mut tail = self.tail.lock();
-        if tail.len() == TAIL_LINES {
-            tail.pop_front();
-        }
-        tail.push_back(
-            String::from_utf8_lossy(&line[..line.len().min(MAX_TAIL_LINE_BYTES)]).into_owned(),
-        );
-    }
-
-    /// The last lines of standard error.
-    pub(crate) fn tail(&self) -> String {
-        self.tail.lock().iter().cloned().collect::<Vec<_>>().join("\n")
     }
 }

@@ -183,6 +183,13 @@ impl Shares {
         }
     }
 
+    /// The number of slots that jobs other than `job` hold or wait for.
+    fn load_of_others(&self, job: u64) -> u32 {
+        let slots = self.free + self.jobs.values().map(|share| share.holding).sum::<u32>();
+        let others = self.jobs.iter().filter(|(other, _)| **other != job);
+        others.map(|(_, share)| share.holding + share.waiting.len() as u32).sum::<u32>().min(slots)
+    }
+
     /// Releases a slot.
     fn release(&mut self, now: Time, job: u64) {
         self.charge(now);
@@ -270,6 +277,11 @@ impl Slots {
                 Grant::Wait => changed.await,
             }
         }
+    }
+
+    /// The number of slots that jobs other than `job` hold or wait for.
+    pub(crate) fn load_of_others(&self, job: u64) -> u32 {
+        self.0.shares.lock().load_of_others(job)
     }
 
     /// Marks a job as finished and drops its reservations.

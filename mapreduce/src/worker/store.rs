@@ -183,6 +183,7 @@ impl JobStore {
                     all: monitor.total.load(Ordering::Relaxed),
                     status: monitor.status(),
                     counters: Some((&monitor.live_counters(!reduce)).into()),
+                    slot: monitor.slot_state().into(),
                 })
             };
         running.iter().filter_map(row).collect()

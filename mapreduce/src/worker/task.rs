@@ -27,11 +27,7 @@ use crate::{
         files::Files,
         shuffle::order::{Order, Partitioner, Route},
     },
-    protocol::{
-        peers::Peers,
-        spec::{JobSpec, Program},
-        streaming::Streaming,
-    },
+    protocol::{peers::Peers, spec::JobSpec, streaming::Streaming},
 };
 
 /// Everything that one attempt needs from its worker.
@@ -113,10 +109,7 @@ impl TaskContext {
     }
 
     pub(crate) fn streaming(&self) -> Option<&Streaming> {
-        match &self.spec.program {
-            Program::Streaming(streaming) => Some(streaming),
-            Program::Native { .. } => None,
-        }
+        self.spec.streaming()
     }
 
     /// The key order and partitioner of the job.

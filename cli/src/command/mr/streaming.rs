@@ -81,7 +81,11 @@ pub(super) fn parse(arguments: &[String]) -> Outcome<Options> {
 }
 
 /// Resolves the job's paths and reads its files. Also returns the local path of the output.
-pub(super) fn prepare(world: &World, options: Options) -> Outcome<(Target, Submission, PathBuf)> {
+pub(super) fn prepare(
+    world: &World,
+    mut options: Options,
+) -> Outcome<(Target, Submission, PathBuf)> {
+    mapreduce::internal::ship_scripts(&mut options, |path| is_readable_file(&paths::to_path(path)));
     let volume = Volume {
         cluster: options.cluster.as_deref(),
         name: options.spec.given_volume(),
@@ -105,6 +109,10 @@ pub(super) fn prepare(world: &World, options: Options) -> Outcome<(Target, Submi
     paths.apply_to(&mut spec);
     let submission = Submission { spec, uploads, programs: JobRegistry::builtin() };
     Ok((Target::new(paths.client, None), submission, output_dir))
+}
+
+fn is_readable_file(path: &Path) -> bool {
+    path.is_file() && std::fs::File::open(path).is_ok()
 }
 
 /// Prepares the file or directory at `source` for shipping. A local job uses a file in place.

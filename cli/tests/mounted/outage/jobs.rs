@@ -88,3 +88,46 @@ fn real_time_workers_rejoin_a_job_after_losing_their_sessions() {
     assert_succeeds(&cluster, job);
     assert_eq!(WORKERS.map(|name| cluster.pid(name)), pids);
 }
+
+/// The lease outlasts the test's deadline, so no step may wait for a lock of the stalled worker.
+#[test]
+fn real_time_stalled_worker_holds_up_no_job() {
+    let cluster = Cluster::new();
+    cluster.start(&["--processes", "--lease", "10m"]);
+    for directory in ["mnt/in", "mnt/results", "started"] {
+        fs::create_dir(cluster.path(directory)).unwrap();
+    }
+    (0..4).for_each(|number| fs::write(cluster.path(&format!("mnt/in/{number}")), "a\n").unwrap());
+    let [started, go] = ["started", "go"].map(|name| cluster.text(name));
+    let reducer = format!("touch {started}/$$; until [ -e {go} ]; do sleep 0.1; done; cat");
+    fs::write(cluster.path("map.sh"), "echo a line for the log >&2; cat").unwrap();
+    let start = |output: &str, reducer: &str| {
+        let mut job = Command::new(program());
+        job.args(["mr", "streaming", "-D", "plumeria.shell=true", "-numReduceTasks", "4"]);
+        job.args(["-file", &cluster.text("map.sh"), "-mapper", "sh map.sh", "-reducer", reducer]);
+        job.args(["-input", &cluster.text("mnt/in"), "-output", &cluster.text(output)]);
+        Process::start(&mut job, &cluster.path("job.log")).unwrap()
+    };
+    assert_eq!(start("mnt/results/first", "cat").wait_for_exit(DEADLINE).unwrap().code(), Some(0));
+    let mut job = start("mnt/results/second", &reducer);
+    eventually(|| {
+        let reducers = fs::read_dir(&started).unwrap().count();
+        (reducers >= 2).then_some(()).ok_or_else(|| read(&cluster, "job.log"))
+    });
+    let history = cluster.run(&["mr", "history", &cluster.text("data")]);
+    assert!(history.status.success(), "{history:?}");
+    // The worker releases directories in the background.
+    eventually(|| {
+        let held = ["mnt/results", "mnt/results/second", "mnt/.plumeria/jobs/over"].map(|path| {
+            String::from_utf8(cluster.run(&["info", &cluster.text(path)]).stdout).unwrap()
+        });
+        (!held.concat().contains("worker")).then_some(()).ok_or_else(|| held.concat())
+    });
+    let _frozen = Frozen::new(cluster.pid(WORKERS[0]));
+    fs::write(&go, "").unwrap();
+    let code = job.wait_for_exit(DEADLINE).unwrap().code();
+    assert_eq!(code, Some(0), "{}", read(&cluster, "job.log"));
+    let parts = (0..4).map(|part| read(&cluster, &format!("mnt/results/second/part-{part:05}")));
+    assert_eq!(parts.collect::<String>(), "a\t\n".repeat(4));
+    assert_eq!(fs::read_dir(cluster.path("mnt/.plumeria/jobs/over")).unwrap().count(), 2);
+}

@@ -33,6 +33,15 @@ pub(crate) enum Request {
         /// The names and the sizes of the shipped files.
         uploads: Vec<(String, u64)>,
     },
+    /// As `Submit`, for a job with options that a proxy of 0.5.0 would drop. Such a proxy refuses the
+    /// request, and its message quotes this name.
+    #[serde(
+        rename = "a job with options that need a newer mount: have root mount the volume again"
+    )]
+    SubmitWithVersion9Options {
+        spec: Box<JobSpec>,
+        uploads: Vec<(String, u64)>,
+    },
     Query(Query),
 }
 
@@ -108,7 +117,11 @@ pub(crate) fn read_request(mut reader: impl BufRead) -> io::Result<(Request, Vec
     let mut line = Vec::new();
     reader.by_ref().take(MAX_REQUEST_BYTES).read_until(b'\n', &mut line)?;
     let request: Request = serde_json::from_slice(&line)?;
-    let Request::Submit { uploads: sizes, .. } = &request else { return Ok((request, Vec::new())) };
+    let (Request::Submit { uploads: sizes, .. }
+    | Request::SubmitWithVersion9Options { uploads: sizes, .. }) = &request
+    else {
+        return Ok((request, Vec::new()));
+    };
     let (mut uploads, mut reader) = (Vec::new(), reader.take(MAX_UPLOAD_BYTES));
     for (name, size) in sizes {
         let mut bytes = Vec::new();

@@ -133,7 +133,7 @@ impl Replica {
                 (Entry::Begin(begin), none @ None) => {
                     begin.check()?;
                     let spec = JobSpec::decode(&begin.spec)?;
-                    let machine = StateMachine::new(&spec, &begin.splits, &begin.workers);
+                    let machine = StateMachine::new(&spec, &begin);
                     *none = Some((*begin, machine));
                 }
                 (Entry::Continued { .. }, Some(_)) => {}
@@ -242,7 +242,7 @@ mod tests {
         }
 
         fn machine(&self) -> StateMachine {
-            StateMachine::new(&JobSpec::default(), &self.begin.splits, &self.begin.workers)
+            StateMachine::new(&JobSpec::default(), &self.begin)
         }
 
         fn first(&self) -> Entry {

@@ -4,11 +4,11 @@ use super::driver::JobDriver;
 use crate::{
     coordinator::{
         output,
-        scheduler::{Sizes, WorkerNo},
+        scheduler::{Rules, Sizes, SlotState, WorkerNo},
     },
     data::counters::Counters,
     error::Error,
-    proto::{self, CancelRequest, MapRequest, Piece, ReduceRequest, Source},
+    proto::{self, CancelRequest, MapRequest, ReduceRequest, Source},
     protocol::{service::Service, task::Task},
 };
 
@@ -33,6 +33,8 @@ pub(super) enum Outcome {
     Fatal(String),
     /// The worker shut down before the attempt finished.
     Left,
+    /// The worker was busy, and has returned the attempt before its start.
+    Withdrawn,
     /// An input file cannot be read, so the job fails without a retry.
     BadInput(Error),
 }
@@ -40,16 +42,22 @@ pub(super) enum Outcome {
 impl AttemptRequest {
     pub(super) fn map(
         job: &JobDriver,
-        (map, attempt): (u32, u32),
-        pieces: Vec<Piece>,
+        (worker, map, attempt): (WorkerNo, u32, u32),
         skip: Vec<u64>,
     ) -> Self {
+        let pieces = job.splits[map as usize].pieces.clone();
+        let if_idle = expects_idle_slot(job, worker, (Task::Map(map), attempt));
         let temporary = output::temporary(&job.spec, job.id, Task::Map(map), attempt);
         let (job, spec, term) = (job.id, job.encoded.clone(), job.term.0);
-        Self::Map(MapRequest { job, map, attempt, spec, pieces, temporary, skip, term })
+        Self::Map(MapRequest { job, map, attempt, spec, pieces, temporary, skip, term, if_idle })
     }
 
-    pub(super) fn reduce(job: &JobDriver, (reduce, attempt): (u32, u32), skip: Vec<u64>) -> Self {
+    pub(super) fn reduce(
+        job: &JobDriver,
+        (worker, reduce, attempt): (WorkerNo, u32, u32),
+        skip: Vec<u64>,
+    ) -> Self {
+        let if_idle = expects_idle_slot(job, worker, (Task::Reduce(reduce), attempt));
         let scheduler = &job.machine.scheduler;
         let (sources, complete) = (scheduler.sources(reduce), scheduler.are_maps_done());
         let sources = self::sources(job, sources);
@@ -65,6 +73,7 @@ impl AttemptRequest {
             term,
             complete,
             skip,
+            if_idle,
         })
     }
 
@@ -75,6 +84,9 @@ impl AttemptRequest {
                 let reply = service.map(request).await?;
                 if reply.left {
                     return Ok(Outcome::Left);
+                }
+                if reply.withdrawn {
+                    return Ok(Outcome::Withdrawn);
                 }
                 if let Some(proto::BadInput { path, reason }) = reply.bad_input {
                     return Ok(Outcome::BadInput(Error::Input { path, reason }));
@@ -90,6 +102,9 @@ impl AttemptRequest {
                 let reply = service.reduce(request).await?;
                 if reply.left {
                     return Ok(Outcome::Left);
+                }
+                if reply.withdrawn {
+                    return Ok(Outcome::Withdrawn);
                 }
                 if reply.fatal {
                     return Ok(Outcome::Fatal(reply.failed));
@@ -110,6 +125,23 @@ impl AttemptRequest {
     }
 }
 
+/// Whether the scheduler has meant the attempt for an idle slot, and not for the worker's queue.
+fn expects_idle_slot(job: &JobDriver, worker: WorkerNo, attempt: (Task, u32)) -> bool {
+    let scheduler = &job.machine.scheduler;
+    scheduler.rules() == Rules::Current
+        && scheduler.slot_state(worker, attempt) == Some(SlotState::Held)
+}
+
+/// The state that a worker has reported for an attempt.
+pub(super) fn slot_state(attempt: &proto::Attempt) -> Option<SlotState> {
+    match attempt.slot() {
+        proto::SlotState::Unknown => None,
+        proto::SlotState::Held => Some(SlotState::Held),
+        proto::SlotState::Queued => Some(SlotState::Queued),
+        proto::SlotState::WaitsForMaps => Some(SlotState::WaitsForMaps),
+    }
+}
+
 /// Converts the scheduler's map output locations to RPC form.
 pub(super) fn sources(job: &JobDriver, sources: Vec<(WorkerNo, u32, u32, u64)>) -> Vec<Source> {
     let source = |(worker, map, attempt, size): (WorkerNo, u32, u32, u64)| Source {
@@ -126,7 +158,7 @@ pub(super) fn cancel((job, term): (u64, u64), task: Task, attempt: u32) -> Cance
         Task::Map(number) => (false, number),
         Task::Reduce(number) => (true, number),
     };
-    CancelRequest { job, reduce, number, attempt, term }
+    CancelRequest { job, reduce, number, attempt, term, if_queued: false }
 }
 
 pub(super) fn task(reduce: bool, number: u32) -> Task {

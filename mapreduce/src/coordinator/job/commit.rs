@@ -14,7 +14,7 @@ use crate::{
         journal, output,
         scheduler::{Event, WorkerNo},
     },
-    data::files::{Files, user},
+    data::files::{Files, locks, user},
     error::Error,
     protocol::{markers, progress::Phase, spec::Program, task::Task},
 };
@@ -31,7 +31,9 @@ impl JobDriver {
         let to = output::part(&self.spec, task);
         let (files, sender, lazy) = (self.files(), self.sender(), self.spec.lazy);
         self.spawn("job-commit", async move {
-            let event = match output::commit_part(files.as_ref(), (&from, &to), lazy).await {
+            let renaming = output::commit_part(files.as_ref(), (&from, &to), lazy);
+            // A stalled worker may hold the lock of a neighbouring part.
+            let event = match locks::without_prefetch(renaming).await {
                 Ok(()) => Event::Committed { task, attempt },
                 Err(error) => Event::Failed {
                     worker: WorkerNo(u32::MAX),

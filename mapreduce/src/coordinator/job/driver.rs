@@ -21,11 +21,11 @@ use crate::{
         journal::{Begin, Entry, Journal, RecentEntries},
         locality::HostList,
         machine::StateMachine,
-        scheduler::{Effect, Event, WorkerNo, explain_give_up},
+        scheduler::{Effect, Event, Rules, WorkerNo, explain_give_up},
     },
     data::{counters::Counters, input::plan::Split},
     error::Error,
-    proto::{self, PingReply, PingRequest},
+    proto::{self, CancelRequest, PingReply, PingRequest},
     protocol::{
         cluster::Cluster, election::Term, peers::WorkerAddress, progress::Phase, service::Service,
         spec::JobSpec, submitter::Submitter, task::Task,
@@ -367,6 +367,7 @@ impl JobDriver {
                 }
                 self.record_standby_position(worker, reply.followed.take())?;
                 self.record_ping(worker, &reply, events);
+                events.extend(self.load_events(worker, &reply).into_iter().map(|it| (it, None)));
                 self.state.running.insert(worker, reply.attempts);
             }
         }
@@ -417,6 +418,24 @@ impl JobDriver {
         }
     }
 
+    /// The events for what a ping reply says about the worker's slots, and the scheduler does not know.
+    fn load_events(&self, worker: WorkerNo, reply: &PingReply) -> Vec<Event> {
+        let scheduler = &self.machine.scheduler;
+        if scheduler.rules() == Rules::Version6 {
+            return Vec::new();
+        }
+        // A worker that is unknown here may join in the same batch of events.
+        let is_new = scheduler.load_of_others(worker).unwrap_or(0) != reply.others;
+        let load = is_new.then_some(Event::Load { worker, others: reply.others });
+        let slots = reply.attempts.iter().filter_map(|report| {
+            let (task, attempt) = (attempt::task(report.reduce, report.number), report.attempt);
+            let state = attempt::slot_state(report)?;
+            let is_new = scheduler.slot_state(worker, (task, attempt))? != state;
+            is_new.then_some(Event::Slot { worker, task, attempt, state })
+        });
+        load.into_iter().chain(slots).collect()
+    }
+
     /// Executes an effect. Returns the job's result if the job is over.
     fn execute(&mut self, effect: Effect) -> Option<Result<(), Error>> {
         match effect {
@@ -426,7 +445,13 @@ impl JobDriver {
             Effect::Accept { task: Task::Map(map), .. } => self.state.feeds.add_finished_map(map),
             Effect::Accept { task: Task::Reduce(_), .. } => {}
             Effect::Commit { task, attempt } => self.commit(task, attempt),
-            Effect::Cancel { worker, task, attempt } => self.cancel(worker, task, attempt),
+            Effect::Cancel { worker, task, attempt } => {
+                self.cancel(worker, attempt::cancel((self.id, self.term.0), task, attempt));
+            }
+            Effect::Withdraw { worker, task, attempt } => {
+                let request = attempt::cancel((self.id, self.term.0), task, attempt);
+                self.cancel(worker, CancelRequest { if_queued: true, ..request });
+            }
             Effect::Finished => return Some(Ok(())),
             Effect::GiveUp { task: Some(task), attempts, reason } => {
                 let task = task.to_string();
@@ -530,14 +555,11 @@ impl JobDriver {
         let place = self.workers[worker.0 as usize].clone();
         tracing::debug!(%place, %task, attempt, "starting task attempt");
         let request = match task {
-            Task::Map(map) => {
-                let pieces = self.splits[map as usize].pieces.clone();
-                AttemptRequest::map(self, (map, attempt), pieces, skip)
-            }
+            Task::Map(map) => AttemptRequest::map(self, (worker, map, attempt), skip),
             Task::Reduce(reduce) => {
                 let complete = self.machine.scheduler.are_maps_done();
                 self.state.feeds.register((worker, reduce, attempt), complete);
-                AttemptRequest::reduce(self, (reduce, attempt), skip)
+                AttemptRequest::reduce(self, (worker, reduce, attempt), skip)
             }
         };
         let (sender, service) = (self.sender.clone(), self.service(worker));
@@ -568,6 +590,7 @@ impl JobDriver {
                     return;
                 }
                 Ok(Outcome::Left) => (Event::Left { worker }, None),
+                Ok(Outcome::Withdrawn) => (Event::Withdrawn { worker, task, attempt }, None),
                 Err(error) => {
                     tracing::warn!(%place, %task, %error, "lost contact with a worker; rescheduling its tasks");
                     (Event::Lost { worker }, None)
@@ -578,8 +601,7 @@ impl JobDriver {
         });
     }
 
-    fn cancel(&mut self, worker: WorkerNo, task: Task, attempt: u32) {
-        let request = attempt::cancel((self.id, self.term.0), task, attempt);
+    fn cancel(&mut self, worker: WorkerNo, request: CancelRequest) {
         let service = self.service(worker);
         self.spawn("job-cancel", async move {
             if let Ok(service) = service

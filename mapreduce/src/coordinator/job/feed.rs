@@ -12,7 +12,11 @@ use super::{
     attempt,
     driver::{JobDriver, Message},
 };
-use crate::{coordinator::scheduler::WorkerNo, proto::FeedRequest, protocol::task::Task};
+use crate::{
+    coordinator::scheduler::{Rules, WorkerNo},
+    proto::FeedRequest,
+    protocol::task::Task,
+};
 
 /// Delay before retrying a Feed RPC that did not reach its attempt.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
@@ -26,6 +30,10 @@ pub(super) struct Feeds {
     /// Maps in order of completion. A re-executed map appears again.
     done: Vec<u32>,
     waiting: BTreeMap<WaitingReduce, Delivery>,
+    /// All maps were done when the deliveries were last checked.
+    was_complete: bool,
+    /// The number of RPCs sent.
+    sent: u64,
 }
 
 /// Aborts the RPCs in flight.
@@ -73,11 +81,12 @@ impl Feeds {
 }
 
 impl JobDriver {
-    /// Sends new locations to the running reduces: immediately once all maps are done, and
-    /// otherwise only on a tick.
+    /// Sends new locations to the running reduces: immediately once all maps are done or output
+    /// is lost, and otherwise only on a tick.
     pub(super) fn feed(&mut self, tick: bool) {
         let complete = self.machine.scheduler.are_maps_done();
-        if !complete && !tick {
+        let was_complete = std::mem::replace(&mut self.state.feeds.was_complete, complete);
+        if !complete && !was_complete && !tick {
             return;
         }
         let scheduler = &self.machine.scheduler;
@@ -111,7 +120,13 @@ impl JobDriver {
         let sources = self.machine.scheduler.sources_of(new.iter().copied(), reduce);
         let sources = attempt::sources(self, sources);
         let (job, term) = (self.id, self.term.0);
-        let request = FeedRequest { job, term, reduce, attempt, sources, complete };
+        self.state.feeds.sent += 1;
+        // The old rules start no map in the slot that a reduce releases, so it would wait forever.
+        let sequence = match self.machine.scheduler.rules() {
+            Rules::Version6 => 0,
+            Rules::Current => self.state.feeds.sent,
+        };
+        let request = FeedRequest { job, term, reduce, attempt, sources, complete, sequence };
         let (service, sender, world) = (self.service(worker), self.sender(), self.world.clone());
         let task = self.world.spawn("job-feed", async move {
             let taken = match service {

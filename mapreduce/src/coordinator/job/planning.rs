@@ -5,12 +5,14 @@
 //! probes every file to learn whether they can help. Otherwise it probes only the files that are
 //! large enough to split, and requires current workers.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use fs::permissions::READ;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream, stream::FuturesUnordered};
+use tokio::sync::watch;
 use world::World;
 
+use super::warnings;
 use crate::{
     api::JobRegistry,
     coordinator::{locality::HostList, sample},
@@ -18,6 +20,7 @@ use crate::{
         codec::Codec,
         files::Files,
         input::{
+            csv,
             find::{self, FoundFile, InputOptions},
             links::Mounts,
             nline,
@@ -29,9 +32,10 @@ use crate::{
     error::Error,
     protocol::{
         peers::{Peers, WorkerAddress},
+        progress::Progress,
         spec::{
             JobSpec, Program,
-            encoding::{ENVELOPE_VERSION, INPUT_CHECK_VERSION},
+            encoding::{ENVELOPE_VERSION, INPUT_CHECK_VERSION, SHARING_VERSION},
         },
     },
 };
@@ -44,6 +48,8 @@ const MAX_CONCURRENT_VERSIONS: usize = 64;
 const FIRST_VERSION_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long to wait for the other workers after that.
 const OTHER_VERSIONS_TIMEOUT: Duration = Duration::from_millis(100);
+/// The planner reports its progress after reading this many bytes.
+const PROGRESS_BYTES: u64 = 8 << 20;
 
 /// What planning needs besides the spec.
 pub(super) struct Planner<'a> {
@@ -53,6 +59,8 @@ pub(super) struct Planner<'a> {
     pub(super) peers: &'a Peers,
     pub(super) workers: &'a [WorkerAddress],
     pub(super) programs: &'a JobRegistry,
+    /// Shows how much of the input the planner has read, if it must read all.
+    pub(super) progress: &'a watch::Sender<Progress>,
 }
 
 /// The addresses and spec versions of the workers that replied.
@@ -81,8 +89,11 @@ impl Planner<'_> {
     ) -> Result<Vec<Split>, Error> {
         let paths = input.iter().map(|file| file.path.as_str()).collect();
         spec.named_from = find::named_from(&spec.inputs, &paths);
-        if !versions.0.is_empty() && versions.older_than(ENVELOPE_VERSION).is_empty() {
-            spec.exclude_version_4_workers();
+        // Any worker may have to take the job over, so the oldest one decides its rules.
+        for version in [ENVELOPE_VERSION, SHARING_VERSION] {
+            if !versions.0.is_empty() && versions.older_than(version).is_empty() {
+                spec.require_version(version);
+            }
         }
         let mut cause = "the job's options".to_owned();
         let splits = if let Some(lines) = spec.lines_per_map() {
@@ -112,6 +123,7 @@ impl Planner<'_> {
             let workers = unchecked.join(", ");
             tracing::warn!("these workers need an upgrade to notice a changed input: {workers}");
         }
+        warnings::before(spec, &splits).iter().for_each(|warning| tracing::warn!("{warning}"));
         if let (Program::Native { name, arguments }, None) = (&spec.program, &spec.shuffle) {
             let job = self.programs.build(name, arguments)?;
             spec.shuffle = sample::ranges((self.world, self.files), &job, spec, &splits).await?;
@@ -172,7 +184,64 @@ impl Planner<'_> {
             splittable: splittable.map(|(file, _)| file.path.as_str()).collect(),
         };
         let unreadable = probed().find(|(file, decoding)| !version_4_reads(file, *decoding));
-        Ok((plan::splits(input, &split_options), unreadable.map(|(file, _)| file)))
+        let splits = if spec.is_csv() {
+            let plain = probed().filter(|(_, decoding)| *decoding == Decoding::None);
+            self.split_csv(spec, input, &plain.map(|(file, _)| file.path.as_str()).collect())
+                .await?
+        } else {
+            plan::splits(input, &split_options)
+        };
+        Ok((splits, unreadable.map(|(file, _)| file)))
+    }
+
+    /// Reads the large CSV files among the `plain` ones to divide them. Any other file is one split.
+    async fn split_csv(
+        &self,
+        spec: &JobSpec,
+        input: &[InputFile],
+        plain: &BTreeSet<&str>,
+    ) -> Result<Vec<Split>, Error> {
+        let (options, target) = (spec.read_options(), spec.split_bytes);
+        let is_divided = |file: &InputFile| {
+            plain.contains(&*file.path) && file.size() > plan::max_last_split(target)
+        };
+        let total: u64 = input.iter().filter(|file| is_divided(file)).map(InputFile::size).sum();
+        let (mut splits, mut before, mut reported) = (Vec::new(), 0, 0);
+        let started = self.world.clock.now();
+        for file in input {
+            if !is_divided(file) {
+                splits.push(Split {
+                    pieces: vec![file.whole()],
+                    bytes: file.size(),
+                    held: Vec::new(),
+                });
+                continue;
+            }
+            let report = |offset: u64| {
+                if before + offset >= reported + PROGRESS_BYTES {
+                    reported = before + offset;
+                    self.report((reported, total), self.world.clock.now().since(started));
+                }
+            };
+            splits.extend(
+                csv::splits((self.world, self.files), file, (&options, target), report).await?,
+            );
+            before += file.size();
+        }
+        Ok(splits)
+    }
+
+    fn report(&self, (read, total): (u64, u64), elapsed: Duration) {
+        let bytes_per_second = (read as f64 / elapsed.as_secs_f64().max(0.001)) as u64;
+        let eta = total.saturating_sub(read).checked_div(bytes_per_second).map(Duration::from_secs);
+        let bytes = (read, total);
+        self.progress.send_replace(Progress {
+            bytes,
+            bytes_per_second,
+            eta,
+            elapsed,
+            ..Progress::default()
+        });
     }
 
     /// Asks the workers for their versions. A late reply is harmless, because the coordinator checks
@@ -233,7 +302,9 @@ mod tests {
         let ino = files.create(&path).await.unwrap();
         files.write(ino, 0, bytes.to_vec().into()).await.unwrap();
         let (peers, programs) = (&Peers::new(&world, None), &JobRegistry::builtin());
-        let planner = Planner { world: &world, files: &files, peers, workers: &[], programs };
+        let progress = &tokio::sync::watch::Sender::default();
+        let planner =
+            Planner { world: &world, files: &files, peers, workers: &[], programs, progress };
         let mut spec = JobSpec { inputs: vec![path], ..JobSpec::default() };
         let input = planner.readable_input(&spec).await.unwrap();
         planner.plan_for(&mut spec, &input, versions).await.map_err(|error| error.to_string())?;
@@ -243,6 +314,14 @@ mod tests {
     fn gzip(bytes: &[u8]) -> Vec<u8> {
         let mut encoder = Encoder::new(Codec::Gzip).unwrap();
         [encoder.compress(bytes).unwrap(), encoder.finish().unwrap()].concat()
+    }
+
+    #[tokio::test]
+    async fn oldest_worker_decides_the_rules() {
+        for (versions, journal) in [([9, 9], 7), ([8, 9], 6), ([0, 9], 5)] {
+            let workers = versions.map(|version| (format!("host:{version}"), version));
+            assert_eq!(plan("a", b"text", &WorkerVersions(workers.into())).await, Ok(journal));
+        }
     }
 
     #[tokio::test]

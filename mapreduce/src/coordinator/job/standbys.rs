@@ -173,7 +173,7 @@ mod tests {
         let output = dir.path().display().to_string();
         let spec = JobSpec { output: output.clone(), silence, ..JobSpec::default() };
         let begin = Begin::new(1, spec.encode(), Vec::new(), vec!["standby".to_owned()]);
-        let machine = StateMachine::new(&spec, &begin.splits, &begin.workers);
+        let machine = StateMachine::new(&spec, &begin);
         let mut job = JobDriver::new(&world, &cluster, (spec, begin), machine, Term(1));
         let first = job.first_entry();
         job.journal = Some(Journal::create(&files, &output, job.term, &first).await.unwrap());

@@ -192,7 +192,7 @@ mod tests {
         let cluster = Cluster { files, peers, ballots: None };
         let (spec, worker) = (JobSpec::default(), WorkerNo(0));
         let begin = Begin::new(1, spec.encode(), Vec::new(), vec!["worker".to_owned()]);
-        let machine = StateMachine::new(&spec, &begin.splits, &begin.workers);
+        let machine = StateMachine::new(&spec, &begin);
         let mut job = JobDriver::new(&world, &cluster, (spec, begin), machine, Term::default());
         let heartbeat = || Message::Event(Event::Heartbeat { worker }, None);
         job.state.backlog.extend((0..9).map(|_| heartbeat()));

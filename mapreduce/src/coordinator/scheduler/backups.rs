@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use world::Time;
 
-use super::{Effect, Scheduler, WorkerNo};
+use super::{Effect, Reason, Scheduler, SlotState, Worker, WorkerNo};
 use crate::protocol::task::Task;
 
 /// Maximum concurrent backups, as a percentage of all slots. At least one is allowed.
@@ -34,14 +34,16 @@ impl Scheduler {
         if !enabled || tasks.idle() > 0 || self.over.is_some() {
             return;
         }
+        if let Some(task) = self.lone_task(in_maps) {
+            return self.back_up_lone_task(now, task, effects);
+        }
         let slots: u32 = self.workers.values().map(|worker| worker.slots).sum();
         let limit = (slots as usize * MAX_BACKUP_PERCENT / 100).max(1);
         let running = self.workers.values().flat_map(|worker| worker.running.values());
         let mut backups = running.filter(|running| running.backup).count();
         while backups < limit {
             let Some((task, worker)) = self.slowest(now, in_maps) else { return };
-            self.stats.backups += 1;
-            self.start(now, worker, task, true, effects);
+            self.start(now, worker, task, Reason::Backup, effects);
             backups += 1;
         }
     }
@@ -78,7 +80,7 @@ impl Scheduler {
         let mut found = Vec::new();
         for (number, worker) in &self.workers {
             for ((task, _), running) in &worker.running {
-                if matches!(task, Task::Map(_)) != in_maps {
+                if matches!(task, Task::Map(_)) != in_maps || running.slot == SlotState::Queued {
                     continue;
                 }
                 let since = now.since(running.since);
@@ -102,7 +104,7 @@ impl Scheduler {
         let chosen = candidates
             .iter()
             .filter(|candidate| candidate.since >= self.limits.backup_delay)
-            .filter(|candidate| tasks.runners(number(candidate.task)) == 1)
+            .filter(|candidate| tasks.runners(number(candidate.task)).len() == 1)
             .filter(|candidate| is_slow(candidate.rate))
             .max_by(|a, b| a.seconds_left.total_cmp(&b.seconds_left))?;
         let worker = self.fast_and_free(chosen, &candidates, (in_maps, is_slow))?;
@@ -131,7 +133,8 @@ impl Scheduler {
         };
         let free = self.free.iter().copied();
         let free = free.filter(|worker| *worker != chosen.worker && fast(worker));
-        free.min_by_key(|worker| self.workers.get(worker).map(|w| (w.failures, w.running.len())))
+        let order = |info: &Worker| (info.idle_slots() == 0, info.failures, info.running.len());
+        free.min_by_key(|worker| self.workers.get(worker).map(order))
     }
 }
 

@@ -69,6 +69,7 @@ impl Scheduler {
         FailureInfo { reason, record, lost }: FailureInfo,
         effects: &mut Vec<Effect>,
     ) {
+        let is_lone_backup = self.stop_lone_backups(task, (worker, attempt));
         let (tasks, number) = self.tasks(task);
         // The output was accepted, but the rename failed.
         let committing = tasks.state(number) == Some(&State::Committing { attempt });
@@ -90,6 +91,7 @@ impl Scheduler {
             // the task.
             self.cancel_others(now, task, effects);
         }
+        let excused = excused || is_lone_backup;
         if !excused && let Some(info) = self.workers.get_mut(&worker) {
             info.failures += 1;
             self.maybe_exclude(worker);

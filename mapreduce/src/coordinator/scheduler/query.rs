@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use world::Time;
 
-use super::{Scheduler, SchedulerStats, Worker, WorkerNo};
+use super::{Rules, Scheduler, SchedulerStats, SlotState, Worker, WorkerNo};
 use crate::{data::input::plan::NodeNo, protocol::task::Task};
 
 impl Scheduler {
@@ -30,6 +30,20 @@ impl Scheduler {
     /// Whether an attempt is running on a worker.
     pub(crate) fn is_running(&self, worker: WorkerNo, attempt: (Task, u32)) -> bool {
         self.workers.get(&worker).is_some_and(|worker| worker.running.contains_key(&attempt))
+    }
+
+    /// The state of a running attempt, as last reported or assumed.
+    pub(crate) fn slot_state(&self, worker: WorkerNo, attempt: (Task, u32)) -> Option<SlotState> {
+        Some(self.workers.get(&worker)?.running.get(&attempt)?.slot)
+    }
+
+    /// The number of a live worker's slots that other jobs are known to hold or wait for.
+    pub(crate) fn load_of_others(&self, worker: WorkerNo) -> Option<u32> {
+        Some(self.workers.get(&worker)?.others)
+    }
+
+    pub(crate) fn rules(&self) -> Rules {
+        self.limits.rules
     }
 
     /// The host of a worker, if known.

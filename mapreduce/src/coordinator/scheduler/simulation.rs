@@ -2,6 +2,7 @@
 //! restart, late and duplicate messages, and coordinator failover by journal replay. The job must
 //! always finish with each output part committed once.
 
+mod several_jobs;
 mod tests;
 
 use std::{
@@ -458,6 +459,7 @@ impl Simulation {
                 let when = self.now + self.rng.below(50);
                 self.at(when, SimEvent::Committed { task: of(task), attempt });
             }
+            Effect::Withdraw { .. } => panic!("a job without rivals has nothing to withdraw"),
             Effect::Finished => self.succeeded = Some(true),
             Effect::GiveUp { .. } => self.succeeded = Some(false),
         }

@@ -232,8 +232,22 @@ impl Tasks {
             .unwrap_or_default()
     }
 
-    pub(crate) fn runners(&self, number: u32) -> usize {
-        self.all.get(number as usize).map_or(0, |task| task.runners.len())
+    /// The worker and number of each running attempt, oldest first.
+    pub(crate) fn runners(&self, number: u32) -> &[(WorkerNo, u32)] {
+        self.all.get(number as usize).map_or(&[], |task| &task.runners)
+    }
+
+    /// Whether [`Self::pick`] could return this task, if it were idle.
+    pub(crate) fn suits(
+        &self,
+        number: u32,
+        node: Option<NodeNo>,
+        waited: bool,
+        is_eligible: impl Fn(&TaskEntry) -> bool,
+    ) -> bool {
+        let hosts = &self.hosts[number as usize];
+        (waited || hosts.is_empty() || node.is_some_and(|node| hosts.contains(&node)))
+            && is_eligible(&self.all[number as usize])
     }
 
     pub(crate) fn record_failed_on(&mut self, number: u32, worker: WorkerNo) {
@@ -279,7 +293,7 @@ impl Tasks {
 
     /// Makes a running task idle if it has no attempt left.
     pub(crate) fn idle_if_unassigned(&mut self, number: u32) {
-        if self.runners(number) == 0 && self.state(number) == Some(&State::Running) {
+        if self.runners(number).is_empty() && self.state(number) == Some(&State::Running) {
             self.set(number, State::Idle);
         }
     }

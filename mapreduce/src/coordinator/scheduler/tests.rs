@@ -5,16 +5,18 @@ use std::{collections::BTreeMap, time::Duration};
 use proptest::prelude::{any, prop, prop_assert, prop_assert_eq, proptest};
 use world::Time;
 
-use super::{Effect, Event, Limits, Scheduler, Sizes, WorkerNo};
+use super::{Effect, Event, Limits, Rules, Scheduler, Sizes, WorkerNo};
 use crate::{data::input::plan::NodeNo, protocol::task::Task};
 
 pub(super) const LIMITS: Limits = Limits {
+    rules: Rules::Current,
     attempts: (4, 4),
     worker_timeout: Duration::from_secs(10),
     min_worker_timeout: Duration::from_secs(10),
     no_workers_timeout: Duration::from_secs(30),
     skip: (0, 0),
     backups: (true, true),
+    lone_backups: (false, false),
     backup_delay: Duration::from_secs(2),
     locality_delay: Duration::from_secs(1),
     early_percent: 101,
@@ -284,8 +286,9 @@ proptest! {
     #[test]
     fn random_schedules_finish_within_slots(
         choices in prop::collection::vec((any::<u8>(), 0_u8..12), 0..300),
+        rules in prop::sample::select(vec![Rules::Version6, Rules::Current]),
     ) {
-        let limits = Limits { attempts: (u32::MAX, u32::MAX), ..LIMITS };
+        let limits = Limits { rules, attempts: (u32::MAX, u32::MAX), ..LIMITS };
         let mut scheduler = Scheduler::new(vec![vec![]; 5], 3, limits);
         let mut running: BTreeMap<WorkerNo, Vec<(Task, u32)>> = BTreeMap::new();
         let mut commits: Vec<(Task, u32)> = Vec::new();
@@ -330,7 +333,9 @@ proptest! {
                     Effect::Start { worker, task, attempt, .. } => {
                         let held = running.entry(worker).or_default();
                         held.push((task, attempt));
-                        prop_assert!(held.len() <= 2);
+                        let reduces_wait = rules == Rules::Current && !scheduler.are_maps_done();
+                        let has_slot = |(task, _): &&(Task, u32)| matches!(task, Task::Map(_)) || !reduces_wait;
+                        prop_assert!(held.iter().filter(has_slot).count() <= 2);
                     }
                     Effect::Cancel { worker, task, attempt } => {
                         running.entry(worker).or_default().retain(|one| *one != (task, attempt));
@@ -338,6 +343,7 @@ proptest! {
                     Effect::Commit { task, attempt } => commits.push((task, attempt)),
                     Effect::Accept { task, .. } => *accepted.entry(task).or_default() += 1,
                     Effect::Finished => finished = true,
+                    Effect::Withdraw { .. } => prop_assert!(false, "no attempt is queued"),
                     Effect::GiveUp { .. } => prop_assert!(false, "gave up"),
                 }
             }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use world::Time;
 
-use super::{Effect, Event, Limits, Scheduler, Sizes, WorkerNo, tests::LIMITS};
+use super::{Effect, Event, Limits, Rules, Scheduler, Sizes, SlotState, WorkerNo, tests::LIMITS};
 use crate::{data::input::plan::NodeNo, protocol::task::Task};
 
 fn number(word: &str) -> u32 {
@@ -49,7 +49,7 @@ fn outputs(words: &[&str], key: &str) -> Vec<(u32, u32)> {
     value(words, key).map_or(Vec::new(), |list| list.split(',').map(output).collect())
 }
 
-fn begin(words: &[&str]) -> Scheduler {
+fn begin(words: &[&str], rules: Rules) -> Scheduler {
     let of = |key: &str| value(words, key).map(number);
     let mut hosts = vec![Vec::new(); of("maps").unwrap() as usize];
     for (map, node) in list(words, "at").into_iter().enumerate() {
@@ -57,7 +57,9 @@ fn begin(words: &[&str]) -> Scheduler {
     }
     let early_percent = of("early").unwrap_or(LIMITS.early_percent);
     let skip = (of("skip").unwrap_or(0), of("groups").unwrap_or(0));
-    let limits = Limits { skip, early_percent, ..LIMITS };
+    let lone_backups = (words.contains(&"lone"), false);
+    let attempts = of("attempts").map_or(LIMITS.attempts, |attempts| (attempts, attempts));
+    let limits = Limits { rules, attempts, skip, early_percent, lone_backups, ..LIMITS };
     Scheduler::new(hosts, of("reduces").unwrap(), limits)
 }
 
@@ -72,6 +74,16 @@ fn event(words: &[&str]) -> Event {
         },
         "heard" => Event::Heartbeat { worker: worker(1) },
         "lost" => Event::Lost { worker: worker(1) },
+        "load" => Event::Load { worker: worker(1), others: number(words[2]) },
+        "holds" | "queues" => {
+            let (task, attempt) = attempt(words[2]);
+            let state = if words[0] == "holds" { SlotState::Held } else { SlotState::Queued };
+            Event::Slot { worker: worker(1), task, attempt, state }
+        }
+        "withdrawn" => {
+            let (task, attempt) = attempt(words[2]);
+            Event::Withdrawn { worker: worker(1), task, attempt }
+        }
         "tick" => Event::Tick,
         "resumed" => Event::Resumed,
         "committed" => {
@@ -110,6 +122,9 @@ fn format_effect(effect: &Effect) -> String {
         Effect::Cancel { worker, task, attempt } => {
             format!("cancel w{} {}.{attempt}", worker.0, name(*task))
         }
+        Effect::Withdraw { worker, task, attempt } => {
+            format!("withdraw w{} {}.{attempt}", worker.0, name(*task))
+        }
         Effect::Finished => "finished".to_owned(),
         Effect::GiveUp { task, attempts, reason } => {
             format!("give up {} after {attempts}: {reason}", task.map_or("all".to_owned(), name))
@@ -118,14 +133,14 @@ fn format_effect(effect: &Effect) -> String {
 }
 
 /// Replays the events of a transcript and returns it with the actual effects.
-fn replay(transcript: &str) -> String {
+fn replay(transcript: &str, rules: Rules) -> String {
     let mut scheduler = None;
     let mut lines = Vec::new();
     for line in transcript.lines().filter(|line| !line.trim_start().starts_with('<')) {
         lines.push(line.to_owned());
         let words: Vec<_> = line.split_whitespace().collect();
         match words.split_first() {
-            Some((&"=", rest)) => scheduler = Some(begin(rest)),
+            Some((&"=", rest)) => scheduler = Some(begin(rest, rules)),
             Some((&">", rest)) => {
                 let scheduler: &mut Scheduler =
                     scheduler.as_mut().expect("a transcript starts with a `=` line");
@@ -142,9 +157,35 @@ fn replay(transcript: &str) -> String {
     lines.join("\n") + "\n"
 }
 
+fn check_under(rules: Rules, transcript: &str) {
+    let actual = replay(transcript, rules);
+    assert!(actual == transcript, "under {rules:?}, the transcript should be:\n{actual}");
+}
+
+/// Checks a transcript that holds under all rules.
 fn check(transcript: &str) {
-    let actual = replay(transcript);
-    assert!(actual == transcript, "the transcript should be:\n{actual}");
+    check_under(Rules::Version6, transcript);
+    check_under(Rules::Current, transcript);
+}
+
+#[test]
+fn other_jobs() {
+    check_under(Rules::Current, include_str!("transcripts/sharing.txt"));
+}
+
+#[test]
+fn reduces_release_their_slots() {
+    check_under(Rules::Current, include_str!("transcripts/released.txt"));
+}
+
+#[test]
+fn lone_task() {
+    check_under(Rules::Current, include_str!("transcripts/lone.txt"));
+}
+
+#[test]
+fn running_jobs_keep_the_old_rules() {
+    check_under(Rules::Version6, include_str!("transcripts/version6.txt"));
 }
 
 #[test]

@@ -19,6 +19,8 @@ pub(crate) struct ReadOptions {
     pub(crate) raw: bool,
     /// Pieces are ranges of the decoded file that start and end at line boundaries.
     pub(crate) line_ranges: bool,
+    /// Lines keep their ends. A piece is a whole file, or whole records of a plain one.
+    pub(crate) is_csv: bool,
     pub(crate) max_record_bytes: usize,
 }
 
@@ -37,14 +39,19 @@ impl ReadOptions {
 
     /// Whether `piece` is a part of a bzip2 file. Other compressed files are not split.
     pub(crate) fn is_bzip2_range(&self, piece: &Piece) -> bool {
-        !(self.raw || self.line_ranges || is_whole_file(piece))
+        !(self.raw || self.is_exact(piece) || is_whole_file(piece))
             && Codec::from_path(&piece.path) == Some(Codec::Bzip2)
+    }
+
+    /// Whether the planner has put the bounds of `piece` between records.
+    pub(crate) fn is_exact(&self, piece: &Piece) -> bool {
+        self.line_ranges || (self.is_csv && !is_whole_file(piece))
     }
 
     /// Creates the parser for the decoded bytes of `piece`.
     pub(crate) fn parser(&self, piece: &Piece) -> RecordParser {
         let format = &self.record_format;
-        let parser = if self.line_ranges || is_whole_file(piece) {
+        let parser = if self.is_exact(piece) || is_whole_file(piece) {
             RecordParser::from_record_start(format, piece.offset)
         } else if self.is_bzip2_range(piece) {
             // The decoded offsets are unknown. Except at the start of the file, the first line
@@ -57,6 +64,7 @@ impl ReadOptions {
         let to_error = move |reason| Error::Input { path: path.clone(), reason };
         parser
             .skip_byte_order_mark(format.is_text() && !self.raw)
+            .keep_line_ends(self.is_csv)
             .with_limit(RecordLimit::new(self.max_record_bytes, to_error))
     }
 }

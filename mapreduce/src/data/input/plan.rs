@@ -98,6 +98,11 @@ pub(crate) fn splits(files: &[InputFile], options: &SplitOptions<'_>) -> Vec<Spl
     splits
 }
 
+/// The most bytes at the end of a file that are not divided further.
+pub(crate) fn max_last_split(target: u64) -> u64 {
+    target.saturating_add(target / 100 * (SLOP_PERCENT - 100))
+}
+
 fn split_file(
     file: &InputFile,
     target: u64,
@@ -107,9 +112,11 @@ fn split_file(
     let mut offset = 0;
     loop {
         let left = file.size() - offset;
-        let slop = target.saturating_add(target / 100 * (SLOP_PERCENT - 100));
-        let length =
-            if left <= slop { left } else { record_format.align(offset + target) - offset };
+        let length = if left <= max_last_split(target) {
+            left
+        } else {
+            record_format.align(offset + target) - offset
+        };
         // The record is longer than a split.
         let length = if length == 0 { left } else { length };
         let pieces = vec![file.piece(offset, length)];

@@ -109,10 +109,23 @@ impl Reader {
                 self.read_chunks(std::mem::take(&mut chunks)).await?;
                 self.read_decoded_range(at, piece).await?;
             } else {
+                if piece.header_length > 0 {
+                    self.read_chunks(std::mem::take(&mut chunks)).await?;
+                    self.read_header(at, piece).await?;
+                }
                 chunks.extend(self.chunks(at, piece));
             }
         }
         self.read_chunks(chunks).await
+    }
+
+    /// Reads the header of a CSV file as if it were a piece before `piece`.
+    async fn read_header(&self, at: usize, piece: &Piece) -> Result<(), Stop> {
+        let header = Piece { offset: 0, length: piece.header_length, last: false, ..piece.clone() };
+        let parts = read_exact(&self.files, piece, 0, header.length).await?;
+        self.send(ReadEvent::Open(at, Box::new(self.options.parser(&header)))).await?;
+        self.send(ReadEvent::Bytes(parts)).await?;
+        Ok(self.send(ReadEvent::Close).await?)
     }
 
     async fn is_plain(&self, piece: &Piece) -> Result<bool, Error> {
@@ -148,7 +161,7 @@ impl Reader {
         while let Some((chunk, first)) = reads.next().await {
             let (piece, first) = (&self.pieces[chunk.piece], first?);
             let is_plain = piece.offset > 0
-                || self.options.line_ranges
+                || self.options.is_exact(piece)
                 || self.options.detect(&first, &piece.path) == Content::Plain;
             let rest = reads.by_ref().take(chunk.following).map(|(_, parts)| parts);
             let mut data = stream::iter([Ok(first)]).chain(rest).inspect(|parts| {
@@ -159,7 +172,7 @@ impl Reader {
                 while let Some(parts) = data.next().await {
                     self.send(ReadEvent::Bytes(parts?)).await?;
                 }
-                if !piece.last && !self.options.line_ranges {
+                if !piece.last && !self.options.is_exact(piece) {
                     self.read_tail(piece).await?;
                 }
             } else if is_whole_file(piece) {

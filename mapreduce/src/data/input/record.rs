@@ -88,6 +88,7 @@ pub(crate) struct RecordParser {
     after_cr: bool,
     /// Whether a UTF-8 byte order mark at the start of a text file is removed.
     skip_bom: bool,
+    keeps_line_ends: bool,
     done: bool,
 }
 
@@ -110,6 +111,7 @@ impl RecordParser {
             carry: Vec::new(),
             after_cr: false,
             skip_bom: *record_format == RecordFormat::Lines,
+            keeps_line_ends: false,
             done: begin >= end,
         }
     }
@@ -122,6 +124,11 @@ impl RecordParser {
     /// Sets whether a byte order mark is removed. By default, it is removed only from lines.
     pub(crate) fn skip_byte_order_mark(self, skip_bom: bool) -> Self {
         Self { skip_bom, ..self }
+    }
+
+    /// Sets whether lines include their LF, CR or CR LF. By default, they do not.
+    pub(crate) fn keep_line_ends(self, keeps_line_ends: bool) -> Self {
+        Self { keeps_line_ends, ..self }
     }
 
     /// Sets the limit on the length of a record. By default, there is none.
@@ -231,7 +238,8 @@ impl RecordParser {
             && let Some(first) = bytes.first()
         {
             at = usize::from(*first == b'\n');
-            self.complete(&[], base + at as u64, emit)?;
+            let rest = if self.keeps_line_ends { &bytes[..at] } else { &[] };
+            self.complete(rest, base + at as u64, emit)?;
         }
         while !self.done {
             let rest = &bytes[at..];
@@ -243,8 +251,8 @@ impl RecordParser {
             let next = match (rest[length], rest.get(length + 1)) {
                 (b'\r', None) => {
                     self.position = base + at as u64;
-                    self.carry_over(line)?;
-                    self.position += 1;
+                    self.carry_over(if self.keeps_line_ends { rest } else { line })?;
+                    self.position = base + bytes.len() as u64;
                     self.after_cr = true;
                     return Ok(());
                 }
@@ -252,6 +260,7 @@ impl RecordParser {
                 _ => length + 1,
             };
             at += next;
+            let line = if self.keeps_line_ends { &rest[..next] } else { line };
             self.complete(line, base + at as u64, emit)?;
         }
         Ok(())

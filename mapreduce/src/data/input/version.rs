@@ -119,7 +119,8 @@ impl InputFile {
     pub(crate) fn piece(&self, offset: u64, length: u64) -> Piece {
         let last = offset + length == self.size();
         let path = self.path.clone();
-        Piece { ino: self.ino.0, offset, length, last, path, version: Some(self.version) }
+        let version = Some(self.version);
+        Piece { ino: self.ino.0, offset, length, last, path, version, header_length: 0 }
     }
 
     pub(crate) fn whole(&self) -> Piece {

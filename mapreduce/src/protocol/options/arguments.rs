@@ -18,7 +18,9 @@ usage: plumeria mr streaming [generic options] -input PATH... -output DIR -mappe
   -partitioner CLASS    HashPartitioner or KeyFieldBasedPartitioner
   -numReduceTasks N     number of output parts (default 1)
   -inputformat CLASS    TextInputFormat, KeyValueTextInputFormat, NLineInputFormat,
-                        FixedLengthInputFormat or WholeFileInputFormat
+                        FixedLengthInputFormat or WholeFileInputFormat; CsvInputFormat gives
+                        each mapper the header and whole rows; CombineTextInputFormat lets
+                        small files share a task
   -outputformat CLASS   TextOutputFormat
   -io ENCODING          text, typedbytes or rawbytes: how the programs read and write records
   -cmdenv NAME=VALUE    set an environment variable for the programs
@@ -31,6 +33,8 @@ usage: plumeria mr streaming [generic options] -input PATH... -output DIR -mappe
   -verbose              print more details
 generic options
   -D NAME=VALUE         set a property; see docs/guide/hadoop-streaming.md
+  -D plumeria.shell=strict
+                        run the commands with bash, and fail if a program in a pipe fails
   -files A,B#NAME       like -file, for a comma-separated list of paths, file: and hdfs: URIs
   -archives A,B#NAME    ship tar, zip or jar archives and unpack them into directories
 Plumeria options

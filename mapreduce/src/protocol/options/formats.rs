@@ -1,4 +1,4 @@
-//! The properties that select output compression, the limit on records and `NLineInputFormat`.
+//! The properties that select output compression, the limit on records and the input class.
 
 use std::num::NonZeroU64;
 
@@ -6,10 +6,22 @@ use super::{IGNORE_KEY, RawOptions, usage};
 use crate::{
     data::{codec::Codec, input::limit::MAX_RECORD_PROPERTY},
     error::Error,
-    protocol::spec::{JobSpec, Program},
+    protocol::{
+        spec::{JobSpec, Program},
+        streaming::InputClass,
+    },
 };
 
 impl RawOptions {
+    pub(super) fn input_class(&self) -> InputClass {
+        match self.input_format.as_deref().map(class_name) {
+            None => InputClass::Unspecified,
+            Some("CombineTextInputFormat") => InputClass::CombineText,
+            Some("CsvInputFormat" | "CSVInputFormat") => InputClass::Csv,
+            Some(_) => InputClass::Other,
+        }
+    }
+
     /// Adds the settings for input and output formats to `spec`.
     pub(super) fn apply_formats(&self, mut spec: JobSpec) -> Result<JobSpec, Error> {
         if let Some(codec) = self.output_codec()? {

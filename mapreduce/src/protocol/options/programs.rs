@@ -2,17 +2,25 @@
 
 use std::time::Duration;
 
-use super::{FileToShip, IGNORE_KEY, MIB, RawOptions, usage, words};
+use super::{IGNORE_KEY, MIB, RawOptions, usage, words};
 use crate::{
     error::Error,
     protocol::streaming::{
         AGGREGATE, CommandLine, Streaming, TRUNCATE_LIMIT,
         encoding::{Encoding, Encodings},
         lines::Format,
+        scripts::{file_name, is_script},
     },
 };
 
+/// The property that makes a shell run the commands.
+const SHELL: &str = "plumeria.shell";
+
 impl RawOptions {
+    fn is_strict_shell(&self) -> bool {
+        self.get(SHELL).is_some_and(|value| value.trim().eq_ignore_ascii_case("strict"))
+    }
+
     pub(super) fn programs(&self, key_value: Option<Format>) -> Result<Streaming, Error> {
         let separator = |name: &str| self.get(name).unwrap_or("\t").to_owned();
         let mapper = self.command(self.mapper.as_deref())?;
@@ -40,6 +48,8 @@ impl RawOptions {
             key_value,
             with_offset: !has_key && !ignores_key,
             omits_key: has_key && ignores_key && reads_text,
+            input_class: self.input_class(),
+            is_strict_shell: self.is_strict_shell(),
             exit_counts: self.flag("stream.non.zero.exit.is.failure", true),
             timeout: Duration::from_millis(timeout.unwrap_or(600_000)),
             memory: (self.memory("map")?, self.memory("reduce")?),
@@ -71,8 +81,9 @@ impl RawOptions {
                  such as cut, awk or `java -cp JAR MAIN_CLASS`"
             )));
         }
-        if self.flag("plumeria.shell", false) {
-            return Ok(Some(vec!["sh".to_owned(), "-c".to_owned(), text.to_owned()]));
+        if self.is_strict_shell() || self.flag(SHELL, false) {
+            let shell = if self.is_strict_shell() { "bash" } else { "sh" };
+            return Ok(Some(vec![shell.to_owned(), "-c".to_owned(), text.to_owned()]));
         }
         let words =
             words::split(text).ok_or_else(|| usage(format_args!("unclosed quote in {text:?}")))?;
@@ -81,7 +92,7 @@ impl RawOptions {
         }
         if words.iter().any(|word| word == "|") {
             return Err(usage(format_args!(
-                "the pipe in {text:?} needs a shell; set -D plumeria.shell=true or use a script"
+                "the pipe in {text:?} needs a shell; set -D {SHELL}=strict or use a script"
             )));
         }
         Ok(Some(words))
@@ -171,31 +182,6 @@ fn is_java_class(text: &str) -> bool {
 /// Names a job after its script, or else its program. Other words may be secret.
 pub(super) fn default_name(programs: &Streaming) -> String {
     let words = || [&programs.mapper, &programs.reducer].into_iter().flatten().flatten();
-    let is_script = |word: &&String| {
-        let extension = word.rsplit_once('.').map_or("", |(_, extension)| extension);
-        !word.contains([' ', '=']) && ["py", "rb", "pl", "R", "js", "awk"].contains(&extension)
-    };
-    let program = words().find(is_script).or(words().next()).and_then(|it| it.rsplit('/').next());
+    let program = words().find(|word| is_script(word)).or(words().next()).map(|it| file_name(it));
     program.map_or_else(|| "streaming".to_owned(), |program| format!("streaming {program}"))
-}
-
-/// Makes a command run the shipped copy of its program. A program that is named by a relative path
-/// is shipped for that purpose, unless it lies inside a shipped directory or archive.
-pub(super) fn ship_program(command: &mut Option<CommandLine>, give: &mut Vec<FileToShip>) {
-    let Some(program) = command.as_mut().and_then(|words| words.first_mut()) else { return };
-    if program.starts_with('/') {
-        if let Some(file) = give.iter().find(|file| file.path == *program && !file.archive) {
-            *program = format!("./{}", file.name);
-        }
-        return;
-    }
-    let first = program.trim_start_matches("./").split('/').next();
-    if !program.contains('/') || give.iter().any(|file| Some(file.name.as_str()) == first) {
-        return;
-    }
-    let name = program.rsplit('/').next().unwrap_or(program).to_owned();
-    if !give.iter().any(|file| file.name == name) {
-        give.push(FileToShip { path: program.clone(), name: name.clone(), archive: false });
-    }
-    *program = format!("./{name}");
 }

@@ -4,13 +4,17 @@
 //! A job that such a worker could get wrong is therefore encoded in an envelope that the worker
 //! fails to decode. The error message of that worker quotes [`UPGRADE_MESSAGE`].
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::IgnoredAny};
 
 use super::{JobSpec, Program, mounts::MOUNTS};
 use crate::{data::input::limit::MAX_RECORD_PROPERTY, error::Error};
 
 /// The newest spec version that workers of this release run. Version 4 workers report 0.
-pub(crate) const SPEC_VERSION: u32 = 8;
+pub(crate) const SPEC_VERSION: u32 = 9;
+/// The first spec version whose workers report the load of other jobs, and return queued attempts.
+pub(crate) const SHARING_VERSION: u32 = 9;
+/// The first spec version whose workers know CSV input, combined files and the strict shell.
+const STREAMING_OPTIONS_VERSION: u32 = 9;
 /// The first spec version whose workers check the versions of input files. No job requires it.
 pub(crate) const INPUT_CHECK_VERSION: u32 = 8;
 /// The first spec version whose workers know the submitter's mounts.
@@ -34,18 +38,48 @@ struct Envelope<S> {
 }
 
 /// Whether version 4 workers fail to decode the encoded spec.
-pub(crate) fn is_enveloped(encoded: &[u8]) -> bool {
+fn is_enveloped(encoded: &[u8]) -> bool {
     encoded.starts_with(ENVELOPE_PREFIX)
+}
+
+/// The spec version that a worker needs to decode the encoded spec.
+pub(crate) fn encoded_version(encoded: &[u8]) -> u32 {
+    serde_json::from_slice::<Envelope<IgnoredAny>>(encoded).map_or(0, |envelope| envelope.version)
+}
+
+/// Whether the job has options that a job proxy of 0.5.0 would drop from the spec.
+#[must_use]
+pub fn needs_current_proxy(spec: &JobSpec) -> bool {
+    spec.version_of_options() >= STREAMING_OPTIONS_VERSION
 }
 
 impl JobSpec {
     /// Keeps version 4 workers from running or coordinating the job.
     pub(crate) fn exclude_version_4_workers(&mut self) {
-        self.properties.insert(REQUIRED_VERSION.to_owned(), ENVELOPE_VERSION.to_string());
+        self.require_version(ENVELOPE_VERSION);
+    }
+
+    /// Keeps workers before the spec version `version` from running or coordinating the job.
+    pub(crate) fn require_version(&mut self, version: u32) {
+        let version = version.max(self.given_version());
+        self.properties.insert(REQUIRED_VERSION.to_owned(), version.to_string());
+    }
+
+    fn given_version(&self) -> u32 {
+        let given = self.properties.get(REQUIRED_VERSION);
+        given.map_or(0, |text| text.parse().unwrap_or(0).clamp(ENVELOPE_VERSION, SPEC_VERSION))
     }
 
     /// The spec version that a worker must report to take part in the job.
     pub(crate) fn required_version(&self) -> u32 {
+        self.given_version().max(self.version_of_options())
+    }
+
+    /// The first spec version whose workers implement all of the job's options.
+    fn version_of_options(&self) -> u32 {
+        if matches!(&self.program, Program::Streaming(program) if program.has_version_9_options()) {
+            return STREAMING_OPTIONS_VERSION;
+        }
         if self.properties.contains_key(MOUNTS) {
             return MOUNTS_VERSION;
         }
@@ -54,8 +88,7 @@ impl JobSpec {
             return RECORD_SETTINGS_VERSION;
         }
         let has_escapes = |path: &String| *fs::path::unescape(path) != *path.as_bytes();
-        let is_required = self.properties.contains_key(REQUIRED_VERSION)
-            || self.has_format_settings()
+        let is_required = self.has_format_settings()
             || self.volume() != wire::rights::MAIN_VOLUME
             || has_escapes(&self.output);
         if is_required { ENVELOPE_VERSION } else { 0 }
@@ -107,6 +140,23 @@ mod tests {
         assert_eq!(version("-D plumeria.record.max.bytes=1m"), 6);
         let omit_key = "-inputformat KeyValueTextInputFormat -D stream.map.input.ignoreKey=true";
         assert_eq!(version(omit_key), 6);
+    }
+
+    #[test]
+    fn new_streaming_options_exclude_version_8_workers_and_proxies() {
+        for (options, version) in [
+            ("-inputformat CsvInputFormat", 9),
+            ("-inputformat org.apache.hadoop.mapred.lib.CombineTextInputFormat", 9),
+            ("-D plumeria.shell=strict", 9),
+            ("-D plumeria.shell=true -inputformat TextInputFormat", 0),
+        ] {
+            let line = format!("-input /a -output /b -mapper cat {options}");
+            let words: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
+            let spec = crate::streaming_options(&words).unwrap().spec;
+            assert_eq!(super::encoded_version(&spec.encode()), version, "{options}");
+            assert_eq!(super::needs_current_proxy(&spec), version == 9, "{options}");
+            assert_eq!(JobSpec::decode(&spec.encode()).unwrap(), spec);
+        }
     }
 
     #[test]

@@ -16,6 +16,7 @@ use crate::{
         },
     },
     error::Error,
+    protocol::streaming::{InputClass, encoding::Encoding},
 };
 
 /// The [`Codec::name`] of the output. Overrides [`JobSpec::gzip`].
@@ -77,11 +78,16 @@ impl JobSpec {
         self.properties.get(LINES_PER_MAP)?.parse().ok()
     }
 
+    pub(crate) fn is_csv(&self) -> bool {
+        self.streaming().is_some_and(|program| program.input_class == InputClass::Csv)
+    }
+
     pub(crate) fn read_options(&self) -> ReadOptions {
         ReadOptions {
             record_format: self.records.clone(),
             raw: self.properties.get(RAW_INPUT).is_some_and(|value| value == "true"),
             line_ranges: self.lines_per_map().is_some(),
+            is_csv: self.is_csv(),
             max_record_bytes: self.max_record_bytes(),
         }
     }
@@ -95,6 +101,18 @@ impl JobSpec {
 
     /// Validates the settings, which users can also set directly as properties.
     pub(super) fn check_formats(&self) -> Result<(), Error> {
+        if let Some(program) = self.streaming().filter(|_| self.is_csv())
+            && (self.records != RecordFormat::Lines
+                || self.lines_per_map().is_some()
+                || program.with_offset
+                || program.encodings.map_input != Encoding::Text)
+        {
+            return Err(Error::Spec(
+                "CsvInputFormat passes the rows on as they are: remove the settings for a record \
+                 delimiter, lines per map, offsets as keys or binary input"
+                    .to_owned(),
+            ));
+        }
         let check = |key: &str, is_valid: &dyn Fn(&str) -> bool, expected: &str| match self
             .properties
             .get(key)

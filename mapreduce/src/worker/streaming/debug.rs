@@ -40,7 +40,9 @@ async fn run(
     (task, workdir): (&Task, &WorkDir),
 ) -> Result<String, Error> {
     let mut launch = task.launch(words, program)?;
-    launch.spawn.arguments.extend(workdir.debug_files(&ctx.spec.properties).await?.map(Into::into));
+    let files = workdir.debug_files(&ctx.spec.properties).await?;
+    launch.spawn.arguments.extend(files.iter().map(Into::into));
+    launch.actual.arguments.extend(files.iter().map(Into::into));
     launch.exit_counts = false;
     // The script's standard input is empty.
     let (_, input) = mpsc::channel::<Result<Bytes, Error>>(1);

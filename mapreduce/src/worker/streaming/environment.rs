@@ -14,11 +14,18 @@ use crate::{
     error::Error,
     proto::Piece,
     protocol::{
-        streaming::{CommandLine, Streaming, TRUNCATE_LIMIT, properties},
+        streaming::{
+            CommandLine, InputClass, Streaming, TRUNCATE_LIMIT,
+            pipes::{self, Pipes},
+            properties, scripts,
+        },
         task,
     },
     worker::task::{MapWork, ReduceWork, TaskContext},
 };
+
+/// What bash runs before a strict command whose pipes cannot be rewritten.
+const STRICT_PRELUDE: &str = include_str!("strict.bash");
 
 /// The identity and environment variables of an attempt.
 pub(crate) struct Task {
@@ -32,7 +39,11 @@ pub(crate) struct Task {
 
 impl Task {
     pub(crate) async fn map(ctx: &TaskContext, work: &MapWork) -> Self {
-        Self::new(ctx, (task::Task::Map(work.map), work.attempt), work.pieces.first()).await
+        // A mapper would take the first of several files for the only one.
+        let is_combined =
+            ctx.streaming().is_some_and(|it| it.input_class == InputClass::CombineText);
+        let input = work.pieces.first().filter(|_| !is_combined);
+        Self::new(ctx, (task::Task::Map(work.map), work.attempt), input).await
     }
 
     pub(crate) async fn reduce(ctx: &TaskContext, work: &ReduceWork) -> Self {
@@ -81,8 +92,41 @@ impl Task {
             true => program.memory.0.map(|bytes| (bytes, "mapreduce.map.memory.mb")),
             false => program.memory.1.map(|bytes| (bytes, "mapreduce.reduce.memory.mb")),
         };
-        Ok(Launch { spawn, memory, timeout: program.timeout, exit_counts: program.exit_counts })
+        Ok(Launch {
+            actual: with_checked_pipes(&spawn, words, program),
+            spawn,
+            scripts: script_names(words, program),
+            memory,
+            timeout: program.timeout,
+            exit_counts: program.exit_counts,
+        })
     }
+}
+
+/// Changes the text for a shell so that a failure inside a pipe is reported, or fails a strict job.
+fn with_checked_pipes(spawn: &Spawn, words: &CommandLine, program: &Streaming) -> Spawn {
+    let mut checked = spawn.clone();
+    let Some(text) = scripts::shell_text(words) else { return checked };
+    checked.arguments[1] = to_os(&match (pipes::watch(text), program.is_strict_shell) {
+        (Pipes::Watched(watched), false) => watched,
+        (_, false) => return checked,
+        (Pipes::Watched(watched), true) => format!("set -e -o pipefail; {watched}"),
+        (Pipes::None, true) => format!("set -e -o pipefail; {text}"),
+        (Pipes::Unwatched, true) => {
+            // In a variable, the prelude does not shift the line numbers in bash's messages.
+            checked.environment.insert("plumeria_strict".into(), STRICT_PRELUDE.into());
+            format!("eval \"$plumeria_strict\"; {text}\n\nexit")
+        }
+    });
+    checked
+}
+
+/// The file names of the user's own code.
+fn script_names(words: &CommandLine, program: &Streaming) -> Vec<String> {
+    let shipped = program.files.iter().map(|file| file.name.as_str());
+    let paths = scripts::simple_commands(words).into_iter().flatten().chain(shipped);
+    let paths = paths.filter(|path| scripts::is_script(path) || path.starts_with("./"));
+    paths.map(scripts::file_name).filter(|name| !name.is_empty()).map(str::to_owned).collect()
 }
 
 /// The properties that describe an attempt. `mountpoint` turns a path in the volume into a path on

@@ -19,6 +19,7 @@ use crate::{
     data::{
         counters::{Counters, name},
         input::{
+            csv::{Line, Rows},
             read::ReadEvent,
             record::{ParsedRecord, RecordFormat},
         },
@@ -26,7 +27,6 @@ use crate::{
     error::Error,
     protocol::streaming::{Streaming, encoding::Encoding},
     worker::{
-        monitor::AttemptMonitor,
         store::Output,
         task::{
             MapWork, TaskContext,
@@ -48,10 +48,8 @@ pub(crate) async fn run(
     part: Option<Sink>,
 ) -> Result<(Option<Output>, Counters), Error> {
     let workdir = WorkDir::prepare(ctx, program, &task.label).await?;
-    let limit = |role: &str| {
-        let paths: Vec<_> = work.pieces.iter().map(|it| fs::path::display(&it.path)).collect();
-        pipe::output_limit(ctx, format!("the {role} for {}", paths.join(", ")))
-    };
+    let limit =
+        |role: &str| pipe::output_limit(ctx, format!("the {role} for {}", describe_input(work)));
     let combiner = match &program.combiner {
         None => Combiner::No,
         Some(words) => Combiner::Process(Box::new(ProcessCombiner {
@@ -76,13 +74,13 @@ pub(crate) async fn run(
     let parser = OutputParser::new(encoding, &program.map_output, output_limit);
     let writer = LineWriter::new(encoding, program);
     let collecting = ctx.world.blocking(move || collect(out, stdout_rx, parser, writer));
-    let (records, ran, collected) = tokio::join!(feeding, running, collecting);
+    let (input, ran, collected) = tokio::join!(feeding, running, collecting);
     // A collector error is the cause if the program only failed on a closed pipe.
     let out = match (ran, collected) {
         (Err(error), Ok(_)) => {
             let script = (program, program.map_debug.as_ref());
             let error = debug::annotate_failure(ctx, script, (task, &workdir), error).await;
-            return Err(attribute_failure(&ctx.monitor, work, error));
+            return Err(attribute_failure(ctx, work, &input, error));
         }
         (_, Err(error)) => return Err(error),
         (Ok(()), Ok((out, ending))) => ending.check().map(|()| out)?,
@@ -92,55 +90,97 @@ pub(crate) async fn run(
     side_files::save(ctx, &task.label).await?;
     workdir.remove().await;
     counters.merge(&ctx.monitor.counters.lock());
-    let (taken, skipped) = records;
-    counters.count(name::MAP_INPUT_RECORDS, taken);
-    counters.count(name::SKIPPED, skipped);
+    counters.count(name::MAP_INPUT_RECORDS, input.records - input.skipped);
+    counters.count(name::SKIPPED, input.skipped);
     Ok((output, counters))
 }
 
-/// Attributes a program failure to the split, and to a record if the program reported progress.
-fn attribute_failure(monitor: &AttemptMonitor, work: &MapWork, error: Error) -> Error {
-    let done = monitor.counters.lock().processed("MapProcessedRecords");
-    match (&error, work.pieces.first()) {
-        (Error::Program { .. }, Some(piece)) if done.is_some() || work.pieces.len() == 1 => {
-            // The program's count excludes skipped records.
-            let number = done.map(|done| original_index(done, &work.skip));
-            Error::Split {
-                path: piece.path.clone(),
-                offset: piece.offset,
-                length: piece.length,
-                number,
-                reason: error.to_string(),
-            }
-        }
-        _ => error,
+/// Names the files of a split.
+fn describe_input(work: &MapWork) -> String {
+    let paths: Vec<_> = work.pieces.iter().map(|piece| fs::path::display(&piece.path)).collect();
+    match &paths[..] {
+        [first, _, .., last] => format!("{} files from {first} to {last}", paths.len()),
+        paths => paths.join(" and "),
     }
 }
 
-/// Sends the split's records to the program. Returns the numbers sent and skipped.
+/// Attributes a program failure to the split, and to a record if the program reported progress.
+fn attribute_failure(ctx: &TaskContext, work: &MapWork, input: &InputStats, error: Error) -> Error {
+    if !matches!(error, Error::Program { .. }) {
+        return error;
+    }
+    let done = ctx.monitor.counters.lock().processed(name::PROCESSED_RECORDS);
+    // The program's count excludes skipped records.
+    let number = done.map(|done| original_index(done, &work.skip));
+    let mut reason = error.to_string();
+    if number.is_none() && ctx.spec.skip > 0 {
+        reason += "\nno record can be skipped, because the mapper does not report each finished one \
+                   with reporter:counter:SkippingTaskCounters,MapProcessedRecords,1";
+    }
+    let index = match number {
+        Some(number) => {
+            input.starts.iter().rfind(|(_, first)| *first <= number).map_or(0, |it| it.0)
+        }
+        None if work.pieces.len() == 1 => 0,
+        None => return Error::Job(format!("in one of {}: {reason}", describe_input(work))),
+    };
+    let Some(piece) = work.pieces.get(index) else { return error };
+    let path = piece.path.clone();
+    Error::Split { path, offset: piece.offset, length: piece.length, number, reason }
+}
+
+/// Statistics of the input sent to the program.
+#[derive(Default)]
+struct InputStats {
+    /// The number of records, including the skipped ones.
+    records: u64,
+    skipped: u64,
+    /// The index of each piece that was opened, with the number of its first record.
+    starts: Vec<(usize, u64)>,
+}
+
+impl InputStats {
+    /// Counts a record, and returns whether to skip it.
+    fn count_record(&mut self, skip: &[u64]) -> bool {
+        let is_skipped = skip.contains(&self.records);
+        self.records += 1;
+        self.skipped += u64::from(is_skipped);
+        is_skipped
+    }
+}
+
+/// Sends the split's records to the program.
 async fn feed(
     ctx: &TaskContext,
     program: &Streaming,
     work: &MapWork,
     mut inbox: mpsc::Receiver<Result<ReadEvent, Error>>,
     to: mpsc::Sender<Result<Bytes, Error>>,
-) -> (u64, u64) {
+) -> InputStats {
     let source = match ctx.spec.records {
         RecordFormat::Fixed(_) | RecordFormat::Whole => Encoding::RawBytes,
         _ => Encoding::Text,
     };
     let mut lines = Vec::new();
-    let (mut number, mut skipped) = (0, 0);
-    let mut parser = None;
+    let mut input = InputStats::default();
+    let mut csv = ctx.spec.is_csv().then(Rows::default);
+    let (mut parser, mut is_skipped) = (None, false);
     while let Some(feed) = inbox.recv().await {
+        if let Ok(ReadEvent::Open(piece, _)) = &feed {
+            input.starts.push((*piece, input.records));
+        }
         let mut take = |parsed: ParsedRecord<'_>| {
-            let skip = work.skip.contains(&number);
-            number += 1;
-            if skip {
-                skipped += 1;
-                return Ok(());
+            let row = csv.as_mut().map(|rows| rows.next(parsed.bytes));
+            is_skipped = match row {
+                None | Some((Line::Row, _)) => input.count_record(&work.skip),
+                Some((Line::Continuation, _)) => is_skipped,
+                Some((Line::NoRow, _)) => false,
+            };
+            match row {
+                _ if is_skipped => {}
+                Some((_, parts)) => parts.iter().for_each(|part| lines.extend_from_slice(part)),
+                None => put(program, source, &parsed, &mut lines),
             }
-            put(program, source, &parsed, &mut lines);
             Ok(())
         };
         let parsed = match feed {
@@ -166,7 +206,7 @@ async fn feed(
                 None => Ok(()),
             },
         };
-        ctx.monitor.records.store(number, Ordering::Relaxed);
+        ctx.monitor.records.store(input.records, Ordering::Relaxed);
         if let Err(error) = parsed {
             let _ = to.send(Err(error)).await;
             break;
@@ -182,7 +222,7 @@ async fn feed(
     if !lines.is_empty() {
         let _ = to.send(Ok(lines.into())).await;
     }
-    (number - skipped, skipped)
+    input
 }
 
 /// Appends a record of the form `source` to the program's input.

@@ -27,7 +27,12 @@ const MEMORY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How to run a program.
 pub(crate) struct Launch {
+    /// The command as the user gave it.
     pub(crate) spawn: Spawn,
+    /// The command that is started, which also checks the pipes in the text for a shell.
+    pub(crate) actual: Spawn,
+    /// The file names of the user's own code, which a failure message should mention.
+    pub(crate) scripts: Vec<String>,
     /// The limit on the resident memory of the process tree in bytes, and the limit's property.
     pub(crate) memory: Option<(u64, &'static str)>,
     pub(crate) timeout: Duration,
@@ -55,7 +60,7 @@ impl ProgramRun<'_> {
         output: mpsc::Sender<Bytes>,
     ) -> Result<(), Error> {
         let spawn = &self.launch.spawn;
-        let mut process = match self.world.tasks.spawn_process(spawn) {
+        let mut process = match self.world.tasks.spawn_process(&self.launch.actual) {
             Ok(process) => process,
             Err(error) => {
                 self.check_script(None).await?;
@@ -153,7 +158,7 @@ impl ProgramRun<'_> {
 
     /// The error for a failed program, with the tail of its standard error.
     fn failed(&self, end: String) -> Error {
-        let said = match self.monitor.tail() {
+        let said = match self.monitor.stderr.lock().excerpt(&self.launch.scripts) {
             tail if tail.is_empty() => "; standard error was empty".to_owned(),
             tail => format!("; last lines of standard error:\n{tail}"),
         };
@@ -228,7 +233,7 @@ impl ProgramRun<'_> {
             let mut lines = Vec::new();
             let mut take = |line: &[u8]| {
                 if !report(self.monitor, line) {
-                    self.monitor.record_stderr(line);
+                    self.monitor.stderr.lock().push(line);
                     lines.extend_from_slice(line);
                     lines.push(b'\n');
                 }

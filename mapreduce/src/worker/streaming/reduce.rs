@@ -150,7 +150,7 @@ fn attribute_failure(
     input: Option<&InputStats>,
     error: Error,
 ) -> Error {
-    let done = monitor.counters.lock().processed("ReduceProcessedGroups");
+    let done = monitor.counters.lock().processed(name::PROCESSED_GROUPS);
     match (&error, done, input) {
         // If all groups were processed, the failure belongs to none of them.
         (Error::Program { .. }, Some(done), Some(input)) if done < input.groups => {

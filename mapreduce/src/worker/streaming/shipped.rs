@@ -11,10 +11,13 @@ use world::OpenMode;
 
 use super::{job_dir::JobDir, unpack::unpack};
 use crate::{
-    data::input::{
-        find::FoundFile,
-        links::Mounts,
-        version::{IdentifiedFile, read_exact},
+    data::{
+        files::locks,
+        input::{
+            find::FoundFile,
+            links::Mounts,
+            version::{IdentifiedFile, read_exact},
+        },
     },
     error::Error,
     protocol::streaming::ShippedFile,
@@ -38,11 +41,11 @@ pub(super) async fn ship(
     for file in shipped {
         let target = job.files().join(local_name(file));
         if !file.archive {
-            copy(ctx, job, &file.path, &target).await?;
+            locks::without_prefetch(copy(ctx, job, &file.path, &target)).await?;
             continue;
         }
         let packed = job.archives().join(local_name(file).with_added_extension("packed"));
-        copy(ctx, job, &file.path, &packed).await?;
+        locks::without_prefetch(copy(ctx, job, &file.path, &packed)).await?;
         unpack(ctx, job, &packed, &target).await?;
     }
     Ok(())
@@ -54,6 +57,8 @@ async fn copy(ctx: &TaskContext, job: &JobDir, from: &str, to: &Path) -> Result<
     let stat = stat.ok_or_else(|| Error::NoInput(from.to_owned()))?;
     let found = FoundFile { ino: stat.ino, size: stat.size, path: from.to_owned() };
     let source = IdentifiedFile::new(&ctx.files, &Mounts::default(), found).await?;
+    // The file lies in the output directory, which the coordinator is going to change.
+    locks::release_path(&ctx.files, locks::parent(&ctx.spec.output), locks::parent(from)).await;
     let source = source.sample(&ctx.files).await?.whole();
     let (job, target) = (job.clone(), to.to_owned());
     let write_failed = |error| Error::disk(format!("writing {}", to.display()), error);
@@ -74,5 +79,6 @@ async fn copy(ctx: &TaskContext, job: &JobDir, from: &str, to: &Path) -> Result<
             ctx.world.blocking(write).await.map_err(write_failed)?;
         }
     }
+    locks::release(&ctx.files, &[stat.ino]).await;
     Ok(())
 }

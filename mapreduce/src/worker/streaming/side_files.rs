@@ -15,7 +15,7 @@ use fs::InodeNo;
 use world::{File, FileKind, OpenMode};
 
 use super::job_dir::JobDir;
-use crate::{error::Error, protocol::markers, worker::task::TaskContext};
+use crate::{data::files::locks, error::Error, protocol::markers, worker::task::TaskContext};
 
 /// Size of one write.
 const COPY_BYTES: u64 = 1 << 20;
@@ -28,9 +28,14 @@ enum SideFile {
 
 /// Durably copies the side files of the attempt `label` to the job's temporary directory.
 pub(super) async fn save(ctx: &TaskContext, label: &str) -> Result<(), Error> {
+    locks::without_prefetch(copy_all(ctx, label)).await
+}
+
+async fn copy_all(ctx: &TaskContext, label: &str) -> Result<(), Error> {
     let job = JobDir::of(ctx);
     let (root, output) = (job.side_files(label), &ctx.spec.output);
     let mut pending = vec![root.clone()];
+    let mut written = Vec::new();
     while let Some(path) = pending.pop() {
         ctx.monitor.check()?;
         let name =
@@ -49,6 +54,8 @@ pub(super) async fn save(ctx: &TaskContext, label: &str) -> Result<(), Error> {
                     return Err(failed(fs::Error::NotFound));
                 }
                 files.make_directories(&target).await.map_err(failed)?;
+                let made = files.stat(target.trim_end_matches('/')).await.map_err(failed)?;
+                written.extend(made.map(|stat| stat.ino));
                 pending.extend(entries);
             }
             SideFile::File(file, size) => {
@@ -56,10 +63,15 @@ pub(super) async fn save(ctx: &TaskContext, label: &str) -> Result<(), Error> {
                 let copied = copy(ctx, (&file, size), ino, &name).await;
                 let finished = ctx.files.finish(ino).await.map_err(failed);
                 copied.and(finished)?;
+                written.push(ino);
             }
         }
     }
-    ctx.files.settle().await.map_err(|error| Error::files("syncing the side files", error))
+    ctx.files.settle().await.map_err(|error| Error::files("syncing the side files", error))?;
+    locks::release(&ctx.files, &written).await;
+    let dir = markers::side_files_dir(output, ctx.job_id);
+    locks::release_path(&ctx.files, locks::parent(output), &dir).await;
+    Ok(())
 }
 
 fn read_failed(name: &str, error: io::Error) -> Error {

@@ -4,6 +4,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::{Arc, atomic::Ordering},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -17,7 +18,7 @@ use super::{
 use crate::{
     data::shuffle::{order::Order, run::Segment, sorted::Sorted as _},
     error::Error,
-    proto::{FetchReply, FetchRequest, MapOutput, Source},
+    proto::{FetchReply, FetchRequest, MapOutput, SlotState, Source},
     protocol::peers,
     worker::{
         monitor::AttemptMonitor,
@@ -36,6 +37,15 @@ const FETCH_BYTES: u64 = 4 << 20;
 /// A part larger than the memory budget divided by this number streams to disk, which leaves room
 /// for concurrent fetches.
 const LARGE_PART_DIVISOR: u64 = 2 * MAX_CONCURRENT_FETCHES as u64;
+/// A request that has taken this long to fail was not answered, so its worker is silent. Any other
+/// failure may concern a single output, and is cheap to repeat for the next.
+const SILENCE: Duration = Duration::from_secs(2);
+
+/// A failed request for a part of a map's output.
+struct FetchError {
+    error: Error,
+    is_silent: bool,
+}
 
 /// Map outputs that could not be fetched. Their maps must run again.
 pub(crate) struct Lost {
@@ -138,7 +148,7 @@ pub(crate) struct MergeConfig<'a> {
 
 /// The attempt's current memory budget and fetch concurrency.
 fn budget(ctx: &TaskContext) -> (u64, usize) {
-    match ctx.monitor.has_slot() {
+    match ctx.monitor.slot_state() == SlotState::Held {
         true => (ctx.memory, MAX_CONCURRENT_FETCHES),
         false => (ctx.memory / WAITING_MEMORY_DIVISOR, MAX_CONCURRENT_FETCHES_WAITING),
     }
@@ -188,7 +198,8 @@ impl FetchState<'_> {
 
     /// Takes the next location to fetch and marks it in flight.
     fn start_next(&mut self) -> Option<Source> {
-        let source = self.next.pop_front()?;
+        let is_latest = |source: &Source| self.latest.get(&source.map) == Some(source);
+        let source = std::iter::from_fn(|| self.next.pop_front()).find(is_latest)?;
         self.in_flight.insert(source.map, source.clone());
         Some(source)
     }
@@ -199,6 +210,16 @@ impl FetchState<'_> {
             self.in_flight.remove(&source.map);
         } else {
             self.superseded -= 1;
+        }
+    }
+
+    /// Gives up on all known outputs of the worker at `place`, each of which would cost a timeout.
+    fn fail_worker(&mut self, place: &str, error: &Error) {
+        self.next.retain(|source| source.place != place);
+        let lost: Vec<_> = self.latest.values().filter(|it| it.place == place).cloned().collect();
+        for source in lost {
+            self.superseded += usize::from(self.in_flight.remove(&source.map).is_some());
+            self.fail(&source, error);
         }
     }
 
@@ -240,7 +261,7 @@ pub(crate) async fn fetch_all(
         {
             fetches.push(fetch(ctx, partition, source));
         }
-        if complete && state.next.is_empty() && state.latest.len() == state.missing.len() {
+        if complete && state.latest.len() == state.missing.len() {
             break;
         }
         let fetched = tokio::select! {
@@ -259,10 +280,17 @@ pub(crate) async fn fetch_all(
             (source, Ok(_)) if state.completed.contains(&source.map) => continue,
             (source, Ok(part)) => {
                 state.latest.remove(&source.map);
+                state.missing.remove(&source.map);
                 state.completed.insert(source.map);
                 parts.add(source.map, part);
             }
-            (source, Err(error)) => state.fail(&source, &error),
+            // A worker that has since returned and run the map again is not silent.
+            (source, Err(FetchError { error, is_silent: true }))
+                if state.latest.get(&source.map) == Some(&source) =>
+            {
+                state.fail_worker(&source.place, &error);
+            }
+            (source, Err(FetchError { error, .. })) => state.fail(&source, &error),
         }
         if parts.bytes > budget(ctx).0 {
             let writer = ctx.store.writer(ctx.job_id, false)?;
@@ -282,17 +310,21 @@ async fn fetch(
     ctx: &TaskContext,
     partition: u32,
     source: Source,
-) -> Result<(Source, Result<Part, Error>), Error> {
+) -> Result<(Source, Result<Part, FetchError>), Error> {
     let mut partial = PartialPart::default();
     // The reported size is approximate, except that 0 is exact.
     let mut total = source.size.min(1);
     while partial.length < total {
+        let started = ctx.world.clock.now();
         match fetch_range(ctx, (partition, partial.length), &source).await {
             Ok(reply) => {
                 total = reply.total;
                 partial.take(ctx, reply).await?;
             }
-            Err(error) => return Ok((source, Err(error))),
+            Err(error) => {
+                let is_silent = ctx.world.clock.now().since(started) >= SILENCE;
+                return Ok((source, Err(FetchError { error, is_silent })));
+            }
         }
     }
     Ok((source, Ok(partial.finish(ctx).await?)))

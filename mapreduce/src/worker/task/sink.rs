@@ -7,7 +7,10 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use crate::{
-    data::{codec::encode::Encoder, files::Files},
+    data::{
+        codec::encode::Encoder,
+        files::{Files, locks},
+    },
     error::Error,
     protocol::spec::JobSpec,
 };
@@ -32,6 +35,8 @@ pub(crate) struct Sink {
 pub(crate) struct PartFile {
     files: Arc<dyn Files>,
     path: String,
+    /// The job's output directory.
+    output: String,
     from: mpsc::Receiver<Bytes>,
 }
 
@@ -44,7 +49,8 @@ pub(crate) fn part(
     let (to, from) = mpsc::channel(QUEUE_CAPACITY);
     let encoder = spec.output_codec().map(Encoder::new).transpose().map_err(compression_error)?;
     let sink = Sink { buffer: Vec::new(), encoder, lazy: spec.lazy, to, records: 0 };
-    Ok((sink, PartFile { files: files.clone(), path: path.to_owned(), from }))
+    let output = spec.output.clone();
+    Ok((sink, PartFile { files: files.clone(), path: path.to_owned(), output, from }))
 }
 
 fn compression_error(error: std::io::Error) -> Error {
@@ -96,21 +102,30 @@ impl Sink {
 
 impl PartFile {
     /// Writes until the [`Sink`] is finished or dropped, then syncs the file. Returns its size.
-    pub(crate) async fn write(mut self) -> Result<u64, Error> {
+    pub(crate) async fn write(self) -> Result<u64, Error> {
         let failed = |error| Error::files(format!("writing {}", self.path), error);
-        let ino = self.files.create(&self.path).await.map_err(failed)?;
-        let mut size = 0;
-        let mut written = Ok(());
-        while let Some(chunk) = self.from.recv().await {
-            let length = chunk.len() as u64;
-            written = self.files.write(ino, size, chunk).await.map_err(failed);
-            if written.is_err() {
-                break;
+        let ino = locks::without_prefetch(self.files.create(&self.path)).await.map_err(failed)?;
+        // Other attempts and the coordinator need these directories, also if this worker stalls.
+        let releasing = locks::release_path(
+            &self.files,
+            locks::parent(&self.output),
+            locks::parent(&self.path),
+        );
+        let mut from = self.from;
+        let writing = async {
+            let mut size = 0;
+            while let Some(chunk) = from.recv().await {
+                let length = chunk.len() as u64;
+                self.files.write(ino, size, chunk).await.map_err(failed)?;
+                size += length;
             }
-            size += length;
-        }
-        drop(self.from);
+            Ok(size)
+        };
+        let ((), written): ((), Result<u64, Error>) = tokio::join!(releasing, writing);
+        drop(from);
         let finished = self.files.finish(ino).await.map_err(failed);
-        written.and(finished).map(|()| size)
+        locks::release(&self.files, &[ino]).await;
+        let size = written?;
+        finished.map(|()| size)
     }
 }

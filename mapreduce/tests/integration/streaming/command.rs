@@ -131,7 +131,7 @@ fn quoted_backslash_reaches_program() {
 fn pipe_requires_shell_property() {
     let sandbox = Sandbox::with("b\na\n");
     let error = sandbox.error_of(&["-mapper", "cat | tr a-z A-Z"]);
-    assert!(error.contains("plumeria.shell=true"), "{error}");
+    assert!(error.contains("plumeria.shell=strict"), "{error}");
     let result = sandbox.ok(&["-mapper", "cat | tr a-z A-Z", "-D", "plumeria.shell=true"]);
     assert_eq!(result.all(), "A\nB\n");
 }

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use super::{Scenario, SimEvent, Simulation};
-use crate::coordinator::scheduler::{Limits, tests::LIMITS};
+use crate::coordinator::scheduler::{Limits, Rules, tests::LIMITS};
 
 fn scenario() -> Scenario {
     let limits = Limits { attempts: (1000, 1000), early_percent: 5, ..LIMITS };
@@ -15,8 +15,10 @@ fn faults_commit_each_part_once() {
     // `cargo xtask soak` raises the number of seeds.
     let seeds = std::env::var("PLUMERIA_CASES").ok().and_then(|cases| cases.parse().ok());
     for seed in 0..seeds.unwrap_or(400_u64).min(20_000) {
-        let (succeeded, _, sim) =
-            Simulation::new(seed, Scenario { fault_rate: 12, stragglers: 20, ..scenario() }).run();
+        let rules = if seed % 4 == 0 { Rules::Version6 } else { Rules::Current };
+        let limits = Limits { rules, ..scenario().limits };
+        let scenario = Scenario { fault_rate: 12, stragglers: 20, limits, ..scenario() };
+        let (succeeded, _, sim) = Simulation::new(seed, scenario).run();
         assert!(succeeded, "seed {seed}: the job failed");
         sim.check();
     }

@@ -1,0 +1,134 @@
+//! Keeps tasks from waiting behind other jobs while a worker is idle.
+//!
+//! Each job has its own scheduler, so two jobs can choose the same worker. Three things correct that:
+//!
+//! 1. Pings report how many slots other jobs use. Tasks go to idle slots first.
+//! 2. A worker returns an attempt at once if another job has just taken the slot that it was sent to.
+//! 3. If no slot is idle, attempts queue in the workers, which share their slots by priority. When a
+//!    slot becomes idle elsewhere, a queued attempt is withdrawn, and its task starts there.
+//!
+//! A worker returns only attempts that have not begun, so moving a task never runs it twice.
+
+use world::Time;
+
+use super::{Effect, Running, Scheduler, SlotState, WorkerNo};
+use crate::protocol::task::Task;
+
+impl Scheduler {
+    pub(super) fn on_load(&mut self, now: Time, worker: WorkerNo, others: u32) {
+        let Some(info) = self.workers.get_mut(&worker) else { return };
+        let was_busy = info.idle_slots() == 0;
+        info.others = others;
+        // The slot has become idle at some time since the previous ping.
+        if was_busy && info.idle_slots() > 0 {
+            info.idle_since = info.idle_since.max(now - self.limits.locality_delay / 2);
+        }
+    }
+
+    pub(super) fn on_slot(
+        &mut self,
+        now: Time,
+        worker: WorkerNo,
+        attempt: (Task, u32),
+        state: SlotState,
+    ) {
+        // The worker has not yet heard that the maps are done.
+        if state == SlotState::WaitsForMaps && self.reducing {
+            return;
+        }
+        let Some(running) = self.running_mut(worker, attempt) else { return };
+        // Time in the queue says nothing about the worker's speed.
+        if std::mem::replace(&mut running.slot, state) == SlotState::Queued {
+            running.since = now;
+        }
+        if state == SlotState::Queued {
+            self.queued_on.insert(worker);
+        }
+        self.update_free(worker);
+    }
+
+    /// Undoes the start of an attempt, and notes that its worker is busy.
+    pub(super) fn on_withdrawn(&mut self, worker: WorkerNo, task: Task, attempt: u32) {
+        let Some(info) = self.workers.get_mut(&worker) else { return };
+        let Some(running) = info.running.remove(&(task, attempt)) else { return };
+        info.others += info.idle_slots() as u32;
+        if let Some(count) = self.stats.count_of(&running) {
+            *count -= 1;
+        }
+        self.reduces_saturated = false;
+        self.update_free(worker);
+        let (tasks, number) = self.tasks(task);
+        tasks.end_attempt(number, worker, attempt);
+        tasks.idle_if_unassigned(number);
+    }
+
+    /// Withdraws one queued attempt for each idle slot that would take its task.
+    pub(super) fn withdraw_for_idle_slots(&mut self, now: Time, effects: &mut Vec<Effect>) {
+        if self.queued_on.is_empty() || self.over.is_some() {
+            return;
+        }
+        let idle_slots = self.free.iter().flat_map(|number| {
+            std::iter::repeat_n(*number, self.workers.get(number).map_or(0, |it| it.idle_slots()))
+        });
+        let mut idle_slots: Vec<_> = idle_slots.collect();
+        if idle_slots.is_empty() {
+            return;
+        }
+        for (worker, task, attempt) in self.movable_attempts() {
+            let takes_task = |idle: &WorkerNo| *idle != worker && self.would_take(now, *idle, task);
+            let Some(slot) = idle_slots.iter().position(takes_task) else { continue };
+            idle_slots.swap_remove(slot);
+            if let Some(running) = self.running_mut(worker, (task, attempt))
+                && !std::mem::replace(&mut running.is_withdrawing, true)
+            {
+                effects.push(Effect::Withdraw { worker, task, attempt });
+            }
+        }
+    }
+
+    /// Lets withdrawals be repeated, because a request can overtake the attempt that it names.
+    pub(super) fn forget_withdrawals(&mut self) {
+        self.queued_on.retain(|number| {
+            let Some(worker) = self.workers.get_mut(number) else { return false };
+            for running in worker.running.values_mut() {
+                worker.unanswered += u32::from(std::mem::take(&mut running.is_withdrawing));
+            }
+            worker.running.values().any(|running| running.slot == SlotState::Queued)
+        });
+    }
+
+    /// The queued attempts whose tasks have no other attempt. Those that are being withdrawn come
+    /// first, because idle slots are already meant for them. Those on a worker that may have stalled
+    /// come last, and before them those with local input.
+    fn movable_attempts(&self) -> Vec<(WorkerNo, Task, u32)> {
+        let mut found = Vec::new();
+        for number in &self.queued_on {
+            let Some(worker) = self.workers.get(number) else { continue };
+            for (&(task, attempt), running) in &worker.running {
+                // A reduce could not start anew while maps are missing.
+                let is_due = self.reducing || matches!(task, Task::Map(_));
+                if running.slot == SlotState::Queued && is_due && self.runners(task).len() == 1 {
+                    let order = (!running.is_withdrawing, worker.unanswered, running.is_local);
+                    found.push((order, (*number, task, attempt)));
+                }
+            }
+        }
+        found.sort_unstable();
+        found.into_iter().map(|(_, attempt)| attempt).collect()
+    }
+
+    /// Whether `worker` could be given `task` now, if the task were idle.
+    pub(super) fn would_take(&self, now: Time, worker: WorkerNo, task: Task) -> bool {
+        let Some(info) = self.workers.get(&worker) else { return false };
+        let (tasks, number) = self.table_of(task);
+        tasks.suits(number, info.node, self.has_waited(now, info), self.eligible_for(worker))
+    }
+
+    pub(super) fn running_mut(
+        &mut self,
+        worker: WorkerNo,
+        attempt: (Task, u32),
+    ) -> Option<&mut Running> {
+        self.workers.get_mut(&worker)?.running.get_mut(&attempt)
+    }
+}

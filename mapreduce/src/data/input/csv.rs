@@ -1,0 +1,93 @@
+//! CSV input: each map reads the header of its file, and whole records.
+//!
+//! A line break may lie inside quotes, and no byte near it proves whether it does. So the planner reads
+//! a large file from its start to find the [bounds](bounds) of its splits. The maps pass their lines on
+//! as [`Rows`].
+
+pub(crate) mod bounds;
+mod quoting;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use world::World;
+
+use super::{options::ReadOptions, plan::Split, scan::scan, version::InputFile};
+use crate::{data::files::Files, error::Error, proto::Piece};
+use bounds::Bounds;
+use quoting::{Quoting, delimiters_in, without_end};
+
+/// A split of this many times the target size is worth a warning.
+const UNEVEN_FACTOR: u64 = 4;
+
+/// Reads a plain `file`, and divides it into splits of about `target` bytes. Calls `report` with the
+/// offset that it has reached.
+pub(crate) async fn splits(
+    (world, files): (&World, &Arc<dyn Files>),
+    file: &InputFile,
+    (options, target): (&ReadOptions, u64),
+    mut report: impl FnMut(u64),
+) -> Result<Vec<Split>, Error> {
+    let mut bounds = Bounds::new(file.size(), target);
+    scan((world, files), options, (&file.whole(), u64::MAX), |line| {
+        bounds.add(line);
+        report(line.offset);
+        Ok(())
+    })
+    .await?;
+    let (header_length, ranges) = bounds.finish();
+    if ranges.iter().any(|range| (range.end - range.start) / UNEVEN_FACTOR >= target.max(1 << 20)) {
+        tracing::warn!(
+            "one task reads all or much of {}, because its header or its quotes could be read in \
+             more than one way",
+            fs::path::display(&file.path)
+        );
+    }
+    let splits = ranges.into_iter().map(|range| {
+        let header_length = if range.start == 0 { 0 } else { header_length };
+        let piece = Piece { header_length, ..file.piece(range.start, range.end - range.start) };
+        Split { bytes: piece.length, pieces: vec![piece], held: Vec::new() }
+    });
+    Ok(splits.collect())
+}
+
+/// The part of a CSV file to which a line belongs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Line {
+    /// The header, or an empty line between rows.
+    NoRow,
+    /// The first line of a row.
+    Row,
+    /// A further line of a row with a quoted line break.
+    Continuation,
+}
+
+/// Follows the records in the lines of one map.
+#[derive(Default)]
+pub(crate) struct Rows {
+    /// `None` until the header has shown the delimiter.
+    quoting: Option<Quoting>,
+    is_past_header: bool,
+}
+
+impl Rows {
+    /// Classifies the next line, which includes its end. Also returns the bytes for the mapper, in two
+    /// parts: a record ends with LF, and a line break inside quotes stays as it is.
+    pub(crate) fn next<'a>(&mut self, line: &'a [u8]) -> (Line, [&'a [u8]; 2]) {
+        let text = without_end(line);
+        if self.quoting.is_none() && !text.is_empty() {
+            self.quoting =
+                Some(Quoting::new(delimiters_in(text).first().copied().unwrap_or(b','), None));
+        }
+        let Some(quoting) = &mut self.quoting else { return (Line::NoRow, [text, b"\n"]) };
+        let kind = match (self.is_past_header, quoting.is_open) {
+            (true, true) => Line::Continuation,
+            (true, false) if !text.is_empty() => Line::Row,
+            _ => Line::NoRow,
+        };
+        quoting.advance(text);
+        self.is_past_header |= !quoting.is_open;
+        (kind, if quoting.is_open { [line, b""] } else { [text, b"\n"] })
+    }
+}

@@ -1,0 +1,20 @@
+# shellcheck shell=bash
+# Runs before a strict command whose pipes cannot be rewritten. Under pipefail, a SIGPIPE would change the
+# result of a condition. So traps check each pipe instead: before the next command, and at every end.
+unset plumeria_strict
+set -o errexit -o functrace
+shopt -s inherit_errexit 2>/dev/null || true
+
+# Takes the statuses of a pipe's stages. The last one is the pipe's own, which errexit covers.
+plumeria_check() {
+    while (($# > 1)); do
+        [[ $1 == 0 || $1 == 141 ]] || exit "$1"
+        shift
+    done
+    # A subshell does not inherit this trap.
+    if [[ ${plumeria_shell:-} != "$BASHPID" ]]; then
+        plumeria_shell=$BASHPID
+        trap 'plumeria_check "${PIPESTATUS[@]}"' EXIT
+    fi
+}
+trap 'plumeria_check "${PIPESTATUS[@]}"' DEBUG RETURN
