@@ -48,7 +48,7 @@ pub const DECODERS: &[Decoder] = &[
         samples: || compress(Codec::Bzip2).into_iter().collect(),
     },
     Decoder {
-        name: "CSV input",
+        name: "csv input",
         decode: csv,
         samples: || vec![b"a;b\r\n1;\"x\n\"\"\"\r\n2;\\\n".into()],
     },

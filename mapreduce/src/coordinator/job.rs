@@ -294,17 +294,17 @@ async fn run_to_completion(
     if matches!(finished, Err(Error::Deposed)) {
         return finished;
     }
-    let cleaning = locks::without_prefetch(async {
+    let cleaning = async {
         // Save the history before the journal is removed, because until then a standby can take over.
         job.save_history().await;
         let (files, output) = (files.as_ref(), &job.spec.output);
         match &finished {
-            Ok(_) => output::clean_up(files, output, job.id).await,
+            Ok(_) => locks::without_prefetch(output::clean_up(files, output, job.id)).await,
             // Remove the output so that the job can be submitted again.
             Err(_) => output::discard(files, output, job.id).await,
         }
-    });
-    let removed = if role == Role::Submitter && finished.is_ok() && !job.state.followed.is_empty() {
+    };
+    let removed = if role == Role::Submitter && finished.is_ok() && job.has_remote_standby() {
         job.world.until(job.world.clock.now() + CLEANUP_TIMEOUT, cleaning).await.ok()
     } else {
         Some(cleaning.await)

@@ -120,7 +120,8 @@ impl History {
     }
 
     async fn remove(&self, path: &str) -> Result<(), fs::Error> {
-        match locks::without_prefetch(self.files.remove(path)).await {
+        // A job can have thousands of logs, so this prefetches their locks.
+        match self.files.remove(path).await {
             Err(fs::Error::NotFound) => Ok(()),
             removed => removed,
         }

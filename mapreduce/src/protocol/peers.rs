@@ -71,6 +71,11 @@ impl Peers {
         self.inner.local.lock().insert(place.clone(), worker);
     }
 
+    /// Whether the worker at `place` runs in this process.
+    pub(crate) fn is_local(&self, place: &WorkerAddress) -> bool {
+        self.inner.local.lock().contains_key(place)
+    }
+
     /// The in-process worker at `place`, or else a cached gRPC client for it.
     pub(crate) fn get(&self, place: &WorkerAddress) -> Result<Arc<dyn Service>, Error> {
         if let Some(worker) = self.inner.local.lock().get(place).and_then(Weak::upgrade) {

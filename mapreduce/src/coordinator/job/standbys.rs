@@ -112,6 +112,12 @@ impl JobDriver {
         Ok(())
     }
 
+    /// Whether a standby will outlive this process.
+    pub(super) fn has_remote_standby(&self) -> bool {
+        let mut standbys = self.state.followed.keys().map(|it| &self.workers[it.0 as usize]);
+        standbys.any(|place| !self.cluster.peers.is_local(place))
+    }
+
     /// How many bytes the slowest standby is behind.
     fn lag(&self) -> u64 {
         let durable = self.journal.as_ref().map_or(0, Journal::durable);

@@ -41,7 +41,8 @@ fn mapper_inputs(file: &[u8], target: u64, chunk: usize) -> (Vec<String>, usize)
 }
 
 fn field() -> impl Strategy<Value = String> {
-    let characters = prop::sample::select(vec!["a", "\u{e9}", " ", ",", ";", "\"", "\n", "\r\n", "\r"]);
+    let characters =
+        prop::sample::select(vec!["a", "\u{e9}", " ", ",", ";", "\"", "\n", "\r\n", "\r"]);
     prop::collection::vec(characters, 0..6).prop_map(|parts| parts.concat())
 }
 
