@@ -1,7 +1,7 @@
 //! CSV input: each map reads the header of its file, and whole records.
 //!
 //! A line break may lie inside quotes, and no byte near it proves whether it does. So the planner reads
-//! a large file from its start to find the [bounds](bounds) of its splits. The maps pass their lines on
+//! a large file from its start to find the [bounds] of its splits. The maps pass their lines on
 //! as [`Rows`].
 
 pub(crate) mod bounds;
