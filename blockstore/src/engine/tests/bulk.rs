@@ -61,22 +61,28 @@ fn only_large_writes_are_committed_early() {
     });
 }
 
+/// A step grows with the time of a sync, so the clock is the host's, not the real one.
 #[test]
 fn checkpoint_syncs_in_steps_only_beside_small_syncs() {
-    on_runtime(|world, dir| {
-        let (engine, mib) = (open(world, dir), pattern(1 << 20, 3));
-        let syncs_for_three_mib = |chunk: u64| {
-            let before = engine.core.extent_syncs.read().count();
-            (0..3).for_each(|at| write(&engine, chunk * CHUNK + (at << 20), &mib, 1));
-            commit(&engine);
-            assert!(read(&engine, chunk * CHUNK + (1 << 20), mib.len()) == mib);
-            engine.core.extent_syncs.read().count() - before
-        };
-        engine.note_journal_sync();
-        assert_eq!(syncs_for_three_mib(0), 1, "that sync has met no checkpoint");
-        *engine.core.contended_until.lock() = world.clock.now() + Duration::from_secs(3600);
-        assert_eq!(syncs_for_three_mib(1), 3);
-    });
+    for (sync_millis, steps) in [(0, 3), (30, 2)] {
+        on_runtime(|world, dir| {
+            let (host, mib) = (Arc::<Host>::default(), pattern(MIB, 3));
+            let engine = host.open(world, settings(dir)).unwrap();
+            host.extents.sync_millis.store(sync_millis, SeqCst);
+            let syncs_for_three_mib = |chunk: u64| {
+                let before = engine.core.extent_syncs.read().count();
+                (0..3).for_each(|at| write(&engine, chunk * CHUNK + at * MIB, &mib, 1));
+                commit(&engine);
+                assert!(read(&engine, chunk * CHUNK + MIB, mib.len()) == mib);
+                engine.core.extent_syncs.read().count() - before
+            };
+            engine.note_journal_sync();
+            assert_eq!(syncs_for_three_mib(0), 1, "that sync has met no checkpoint");
+            let now = engine.core.world.clock.now();
+            *engine.core.contended_until.lock() = now + Duration::from_secs(3600);
+            assert_eq!(syncs_for_three_mib(1), steps, "with syncs of {sync_millis} ms");
+        });
+    }
 }
 
 #[test]
