@@ -43,7 +43,7 @@ pub mod internal {
             links::Mounts,
         },
         protocol::{
-            options::shipping::ship_scripts,
+            options::parse_with_scripts as streaming_options_with_scripts,
             query::{ListedJob, find_job, finished_jobs, running_jobs},
             spec::{encoding::needs_current_proxy, mounts::set_mounts},
         },

@@ -4,7 +4,7 @@
 mod arguments;
 mod formats;
 mod programs;
-pub(crate) mod shipping;
+mod shipping;
 mod shuffle;
 mod words;
 
@@ -15,13 +15,13 @@ use std::{
 
 use super::{
     spec::{JobSpec, Program},
-    streaming::{InputClass, ShippedFile, Streaming, lines::Format, properties},
+    streaming::{InputClass, ShippedFile, lines::Format, properties},
 };
 use crate::{data::input::record::RecordFormat, error::Error};
 pub use arguments::USAGE;
 use arguments::usage;
 use programs::default_name;
-use shipping::ship_program;
+use shipping::{IsFile, ship_all};
 
 const MIB: u64 = 1 << 20;
 /// Whether the mapper reads only the value of each record.
@@ -114,7 +114,16 @@ const HADOOP_PREFIXES: [&str; 8] =
 /// # Errors
 /// [`Error::Spec`] with the problem and the usage text.
 pub fn parse(arguments: &[String]) -> Result<Options, Error> {
-    RawOptions::parse(arguments)?.expand_properties()?.options()
+    parse_with_scripts(arguments, &|_| false)
+}
+
+/// Like [`crate::streaming_options`], and also ships the scripts that the commands run, as in `python3 map.py`. `is_file`
+/// tells whether a path is a regular file that the submitter can read.
+///
+/// # Errors
+/// As there.
+pub fn parse_with_scripts(arguments: &[String], is_file: IsFile<'_>) -> Result<Options, Error> {
+    RawOptions::parse(arguments)?.expand_properties()?.options(is_file)
 }
 
 impl RawOptions {
@@ -266,7 +275,7 @@ impl RawOptions {
         Ok((of("map")?, of("reduce")?))
     }
 
-    fn options(self) -> Result<Options, Error> {
+    fn options(self, is_file: IsFile<'_>) -> Result<Options, Error> {
         let output = self.output.clone().ok_or_else(|| usage("-output is missing"))?;
         if self.inputs.is_empty() {
             return Err(usage("-input is missing"));
@@ -282,10 +291,7 @@ impl RawOptions {
         let name =
             self.get("mapreduce.job.name").map_or_else(|| default_name(&programs), str::to_owned);
         let mut give = self.give.clone();
-        let Streaming { mapper, combiner, reducer, map_debug, reduce_debug, .. } = &mut programs;
-        for command in [mapper, combiner, reducer, map_debug, reduce_debug] {
-            ship_program(command, &mut give, self.give.len());
-        }
+        ship_all(&mut programs, &mut give, is_file);
         let (skip, skip_groups) = self.skip()?;
         let encodings = programs.encodings;
         let spec = JobSpec {

@@ -15,7 +15,7 @@ use job::{
 };
 use mapreduce::{
     FileToShip, JobRegistry, Options, STREAMING_USAGE, ShippedFile, Submission, Upload,
-    pack_directory, streaming_options, upload_path,
+    internal::streaming_options_with_scripts, pack_directory, upload_path,
 };
 use world::World;
 
@@ -77,15 +77,12 @@ async fn submit(world: &World, arguments: &[String], timeout: Duration, output: 
 }
 
 pub(super) fn parse(arguments: &[String]) -> Outcome<Options> {
-    streaming_options(arguments).map_err(|error| Failure::from_error(error_kind(&error), error))
+    streaming_options_with_scripts(arguments, &|path| is_readable_file(&paths::to_path(path)))
+        .map_err(|error| Failure::from_error(error_kind(&error), error))
 }
 
 /// Resolves the job's paths and reads its files. Also returns the local path of the output.
-pub(super) fn prepare(
-    world: &World,
-    mut options: Options,
-) -> Outcome<(Target, Submission, PathBuf)> {
-    mapreduce::internal::ship_scripts(&mut options, |path| is_readable_file(&paths::to_path(path)));
+pub(super) fn prepare(world: &World, options: Options) -> Outcome<(Target, Submission, PathBuf)> {
     let volume = Volume {
         cluster: options.cluster.as_deref(),
         name: options.spec.given_volume(),

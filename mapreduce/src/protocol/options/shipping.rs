@@ -1,13 +1,13 @@
 //! Ships the programs and scripts that a job's commands name, so that they need no `-file`.
 
-use super::{FileToShip, Options};
-use crate::protocol::{
-    spec::Program,
-    streaming::{
-        CommandLine, Streaming,
-        scripts::{file_name, is_script, simple_commands},
-    },
+use super::FileToShip;
+use crate::protocol::streaming::{
+    CommandLine, Streaming,
+    scripts::{file_name, is_script, simple_commands},
 };
+
+/// Tells whether a path is a regular file that the submitter can read.
+pub(super) type IsFile<'a> = &'a dyn Fn(&str) -> bool;
 
 /// The programs that run the script among their arguments. A version may follow the name.
 const INTERPRETERS: [&str; 13] = [
@@ -15,15 +15,58 @@ const INTERPRETERS: [&str; 13] = [
     "sed",
 ];
 
+/// Adds what the commands run by a relative path to `give`, which has the user's own choice of files.
+pub(super) fn ship_all(programs: &mut Streaming, give: &mut Vec<FileToShip>, is_file: IsFile<'_>) {
+    let given = give.len();
+    // These come first because they need their own names. The others can take any name.
+    ship_scripts_in_working_directory(programs, give, is_file);
+    let Streaming { mapper, combiner, reducer, map_debug, reduce_debug, .. } = programs;
+    for command in [mapper, combiner, reducer, map_debug, reduce_debug].into_iter().flatten() {
+        ship_program(command, give, given);
+        if let Some(script) = interpreted_script(command)
+            && !is_in_working_directory(script)
+            && !script.starts_with('/')
+            && !leads_into(&give[..given], script)
+            && is_file(script)
+        {
+            *script = format!("./{}", ship(script, give));
+        }
+    }
+}
+
+fn is_in_working_directory(path: &str) -> bool {
+    !path.trim_start_matches("./").contains('/')
+}
+
+/// Ships the scripts in commands such as `python3 map.py`, which stay as they are.
+fn ship_scripts_in_working_directory(
+    programs: &Streaming,
+    give: &mut Vec<FileToShip>,
+    is_file: IsFile<'_>,
+) {
+    let search = programs.environment.get("PATH").cloned().or_else(|| std::env::var("PATH").ok());
+    let search = search.unwrap_or_default();
+    // A shipped program would hide the one that the workers find on their `PATH`.
+    let is_installed = |name: &str| {
+        search.split(':').any(|dir| dir.starts_with('/') && is_file(&format!("{dir}/{name}")))
+    };
+    let commands = programs.commands().chain(&programs.map_debug).chain(&programs.reduce_debug);
+    for (word, is_program) in commands.flat_map(words_that_run) {
+        let is_wanted = match word.starts_with("./") {
+            true => is_program || is_script(word),
+            false => is_script(word) && !(is_program && is_installed(word)),
+        };
+        if is_in_working_directory(word) && is_wanted && !leads_into(give, word) && is_file(word) {
+            ship(word, give);
+        }
+    }
+}
+
 /// Makes a command run the shipped copy of its program. A program that is named by a relative path
 /// is shipped for that purpose, unless it lies inside a shipped directory or archive. The first `given`
 /// files are the user's own choice, and take precedence.
-pub(super) fn ship_program(
-    command: &mut Option<CommandLine>,
-    give: &mut Vec<FileToShip>,
-    given: usize,
-) {
-    let Some(program) = command.as_mut().and_then(|words| words.first_mut()) else { return };
+fn ship_program(command: &mut CommandLine, give: &mut Vec<FileToShip>, given: usize) {
+    let Some(program) = command.first_mut() else { return };
     if program.starts_with('/') {
         if let Some(file) = give.iter().find(|file| file.path == *program && !file.archive) {
             *program = format!("./{}", file.name);
@@ -57,41 +100,6 @@ fn ship(path: &str, give: &mut Vec<FileToShip>) -> String {
     }
     give.push(FileToShip { path: path.to_owned(), name: name.clone(), archive: false });
     name
-}
-
-/// Ships the scripts that the commands run by a relative path, as in `python3 map.py`. `is_file` tells
-/// whether a path is a regular file that the submitter can read.
-pub fn ship_scripts(options: &mut Options, is_file: impl Fn(&str) -> bool) {
-    let Options { spec, give, .. } = options;
-    let Program::Streaming(programs) = &mut spec.program else { return };
-    let Streaming { mapper, combiner, reducer, map_debug, reduce_debug, environment, .. } =
-        &mut **programs;
-    let search = environment.get("PATH").cloned().or_else(|| std::env::var("PATH").ok());
-    let search = search.unwrap_or_default();
-    // A shipped program would hide the one that the workers find on their `PATH`.
-    let is_installed = |name: &str| {
-        search.split(':').any(|dir| dir.starts_with('/') && is_file(&format!("{dir}/{name}")))
-    };
-    let mut commands: Vec<_> =
-        [mapper, combiner, reducer, map_debug, reduce_debug].into_iter().flatten().collect();
-    for (word, is_program) in commands.iter().flat_map(|command| words_that_run(command)) {
-        let is_here = !word.strip_prefix("./").unwrap_or(word).contains('/');
-        let is_wanted = match word.starts_with("./") {
-            true => is_program || is_script(word),
-            false => is_script(word) && !(is_program && is_installed(word)),
-        };
-        if is_here && is_wanted && !leads_into(give, word) && is_file(word) {
-            ship(word, give);
-        }
-    }
-    // A script in another directory changes its path, so these come last, and may get another name.
-    for script in commands.iter_mut().filter_map(|command| interpreted_script(command)) {
-        let is_elsewhere =
-            script.trim_start_matches("./").contains('/') && !script.starts_with('/');
-        if is_elsewhere && !leads_into(give, script) && is_file(script) {
-            *script = format!("./{}", ship(script, give));
-        }
-    }
 }
 
 fn is_interpreter(word: &str) -> bool {
@@ -128,12 +136,39 @@ fn interpreted_script(command: &mut CommandLine) -> Option<&mut String> {
 
 #[cfg(test)]
 mod tests {
-    use super::ship_scripts;
+    use crate::protocol::options::{Options, parse_with_scripts};
+
+    /// Parses `words` in a directory that has `files`.
+    fn parse<'a>(files: &[&str], words: impl Iterator<Item = &'a str>) -> Options {
+        let words = ["-input", "a", "-output", "b"].into_iter().chain(words);
+        let words: Vec<_> = words.map(Into::into).collect();
+        let is_file = |path: &str| files.contains(&path.trim_start_matches("./"));
+        parse_with_scripts(&words, &is_file).unwrap()
+    }
+
+    #[test]
+    fn each_command_runs_the_file_that_it_names() {
+        let paths = ["map.py", "./map.py", "src/map.py", "./lib/map.py", "_map.py"];
+        let forms: Vec<_> =
+            paths.iter().flat_map(|path| [(*path).to_owned(), format!("python3 {path}")]).collect();
+        let files = paths.map(|path| path.trim_start_matches("./"));
+        for index in 0..forms.len().pow(3) {
+            let typed = [0, 1, 2].map(|at| &*forms[index / forms.len().pow(at) % forms.len()]);
+            let words = ["-mapper", typed[0], "-combiner", typed[1], "-reducer", typed[2]];
+            let options = parse(&files, words.into_iter());
+            for (typed, command) in typed.iter().zip(options.spec.streaming().unwrap().commands()) {
+                let name = command.last().unwrap().trim_start_matches("./");
+                let found = options.give.iter().filter(|file| file.name == name);
+                let found: Vec<_> = found.map(|it| it.path.trim_start_matches("./")).collect();
+                let named = typed.trim_start_matches("python3 ").trim_start_matches("./");
+                assert_eq!(found, [named], "{typed} in {words:?}");
+            }
+        }
+    }
 
     #[test]
     fn scripts_are_shipped_and_other_words_are_not() {
         let files = ["map.py", "src/map.py", "lib/map.py", "/opt/map.py", "data", "cat", "tool"];
-        let is_file = |path: &str| files.contains(&path.trim_start_matches("./"));
         for (options, mapper, shipped, runs) in [
             ("", "python3 map.py", "map.py", "python3 map.py"),
             ("", "map.py", "map.py", "map.py"),
@@ -153,10 +188,10 @@ mod tests {
             (
                 "-reducer src/map.py",
                 "python3 lib/map.py",
-                "src/map.py lib/map.py",
-                "python3 ./_map.py",
+                "lib/map.py src/map.py",
+                "python3 ./map.py",
             ),
-            ("-combiner ./map.py", "src/map.py", "src/map.py ./map.py", "./map.py"),
+            ("-combiner ./map.py", "src/map.py", "./map.py src/map.py", "./_map.py"),
             ("-reducer map.py", "python3 src/map.py", "map.py src/map.py", "python3 ./_map.py"),
             (
                 "-D plumeria.shell=true",
@@ -168,10 +203,7 @@ mod tests {
             ("", "grep src/map.py", "", "grep src/map.py"),
             ("", "cat ./data data absent.py", "", "cat ./data data absent.py"),
         ] {
-            let line = format!("-input a -output b {options} -mapper");
-            let words: Vec<_> = line.split_whitespace().chain([mapper]).map(Into::into).collect();
-            let mut options = crate::streaming_options(&words).unwrap();
-            ship_scripts(&mut options, is_file);
+            let options = parse(&files, options.split_whitespace().chain(["-mapper", mapper]));
             let paths: Vec<_> = options.give.iter().map(|file| file.path.as_str()).collect();
             let names: std::collections::BTreeSet<_> =
                 options.give.iter().map(|it| &it.name).collect();
