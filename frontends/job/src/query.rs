@@ -9,7 +9,7 @@ use client::{
 };
 use mapreduce::{
     JobInfo, Peers, WorkerAddress,
-    internal::{find_job, finished_jobs, running_jobs},
+    internal::{find_job, finished_jobs, responsive_workers, running_jobs},
 };
 use wire::rights::MAIN_VOLUME;
 use world::World;
@@ -42,9 +42,13 @@ pub(crate) async fn ask_workers(
     timeout: Duration,
     is_own: impl Fn(&JobInfo) -> bool,
 ) -> Outcome<Answer> {
-    let workers = &addresses(world, client, timeout).await?;
+    let mut workers = addresses(world, client, timeout).await?;
     let peers = &Peers::new(world, Some(Remote::new(world, client, wire::Role::Tool, 0)?.me));
     let failure = |error| Failure::from_error(error_kind(&error), error);
+    if matches!(query, Query::Kill(_) | Query::Logs(_)) {
+        workers = responsive_workers(peers, &workers).await.map_err(failure)?;
+    }
+    let workers = &workers;
     let jobs = match &query {
         Query::Running => running_jobs(peers, workers).await,
         Query::History => finished_jobs(peers, workers).await,

@@ -1,19 +1,30 @@
 //! Queries that list, inspect and kill jobs through the workers. Each worker caches the last status
-//! of its running jobs and reads finished jobs from the history.
+//! of its running jobs and reads finished jobs from the history. Workers are asked at the same time, so
+//! that any number of stalled ones costs one timeout.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::Duration,
 };
 
+use futures_util::{
+    FutureExt as _, StreamExt as _,
+    future::ready,
+    stream::{self, BoxStream},
+};
 use serde::{Deserialize, Serialize};
 
 use super::{
     peers::{Peers, WorkerAddress},
     progress::JobStatus,
+    service::Service,
 };
 use crate::protocol::history::Stored;
 use crate::{error::Error, proto::JobRow};
+
+/// The most workers that a query waits for at a time.
+const MAX_CONCURRENT_CALLS: usize = 256;
 
 /// A running or finished job, as reported by the workers.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -86,6 +97,54 @@ fn no_workers(workers: &[WorkerAddress]) -> Error {
     Error::NoWorkers(addresses.join(", "))
 }
 
+/// Makes a `call` to each worker. Yields the replies as they arrive, and omits the errors.
+fn ask_each<'a, T: Send + 'a, F: Future<Output = Result<T, Error>> + Send + 'a>(
+    peers: &Peers,
+    workers: &[WorkerAddress],
+    call: impl Fn(Arc<dyn Service>) -> F,
+) -> BoxStream<'a, (WorkerAddress, T)> {
+    let start = |place: &WorkerAddress| {
+        let (place, reply) = (place.clone(), call(peers.get(place).ok()?));
+        Some(reply.map(|reply| Some((place, reply.ok()?))).boxed())
+    };
+    let calls: Vec<_> = workers.iter().filter_map(start).collect();
+    stream::iter(calls).buffer_unordered(MAX_CONCURRENT_CALLS).filter_map(ready).boxed()
+}
+
+/// The workers that answer, the fastest first.
+fn greet(peers: &Peers, workers: &[WorkerAddress]) -> BoxStream<'static, WorkerAddress> {
+    let replies = ask_each(peers, workers, |service| async move { service.hello().await });
+    replies.map(|(place, _)| place).boxed()
+}
+
+/// The workers that answer. A series of queries to those waits for a stalled one only once.
+///
+/// # Errors
+/// [`Error::NoWorkers`] if there is none.
+pub async fn responsive_workers(
+    peers: &Peers,
+    workers: &[WorkerAddress],
+) -> Result<Vec<WorkerAddress>, Error> {
+    let found: Vec<_> = greet(peers, workers).collect().await;
+    if found.is_empty() { Err(no_workers(workers)) } else { Ok(found) }
+}
+
+/// Makes a `call` that reads the history. Any worker can serve it, so it goes to one that answers.
+async fn ask_one<T, F: Future<Output = Result<T, Error>>>(
+    peers: &Peers,
+    workers: &[WorkerAddress],
+    call: impl Fn(Arc<dyn Service>) -> F,
+) -> Option<(WorkerAddress, T)> {
+    let mut responsive = greet(peers, workers);
+    while let Some(place) = responsive.next().await {
+        let Ok(service) = peers.get(&place) else { continue };
+        if let Ok(reply) = call(service).await {
+            return Some((place, reply));
+        }
+    }
+    None
+}
+
 /// Lists the running jobs.
 ///
 /// # Errors
@@ -104,9 +163,8 @@ pub async fn running_jobs(
 ) -> Result<Vec<ListedJob>, Error> {
     let mut known: BTreeMap<u64, ListedJob> = BTreeMap::new();
     let mut answered = false;
-    for place in workers {
-        let Ok(service) = peers.get(place) else { continue };
-        let Ok(reply) = service.jobs(false).await else { continue };
+    let mut replies = ask_each(peers, workers, |service| async move { service.jobs(false).await });
+    while let Some((_, reply)) = replies.next().await {
         answered = true;
         for job in reply.jobs.into_iter().map(ListedJob::from) {
             // The most recent status wins.
@@ -135,13 +193,9 @@ pub async fn finished_jobs(
     peers: &Peers,
     workers: &[WorkerAddress],
 ) -> Result<Vec<ListedJob>, Error> {
-    for place in workers {
-        let Ok(service) = peers.get(place) else { continue };
-        if let Ok(reply) = service.jobs(true).await {
-            return Ok(reply.jobs.into_iter().map(ListedJob::from).collect());
-        }
-    }
-    Err(no_workers(workers))
+    let reply = ask_one(peers, workers, |service| async move { service.jobs(true).await }).await;
+    let (_, reply) = reply.ok_or_else(|| no_workers(workers))?;
+    Ok(reply.jobs.into_iter().map(ListedJob::from).collect())
 }
 
 /// Finds the job whose hexadecimal ID starts with `name`. Hadoop's `job_` prefix and `_0001` suffix
@@ -185,13 +239,13 @@ pub async fn find_job(
 /// # Errors
 /// [`Error::NoJob`] if no worker knows the job.
 pub async fn kill(peers: &Peers, workers: &[WorkerAddress], id: u64) -> Result<(), Error> {
-    let mut known = false;
-    for place in workers {
-        if let Ok(service) = peers.get(place) {
-            known |= service.kill(id).await.unwrap_or(false);
-        }
+    let replies = ask_each(peers, workers, |service| async move { service.kill(id).await });
+    let replies: Vec<_> = replies.collect().await;
+    if replies.iter().any(|(_, is_known)| *is_known) {
+        Ok(())
+    } else {
+        Err(Error::NoJob(format!("{id:016x}")))
     }
-    if known { Ok(()) } else { Err(Error::NoJob(format!("{id:016x}"))) }
 }
 
 /// Collects the standard error output of a job: finished attempts from the history, and running
@@ -200,25 +254,21 @@ pub async fn kill(peers: &Peers, workers: &[WorkerAddress], id: u64) -> Result<(
 /// # Errors
 /// [`Error::NoWorkers`] if no worker replies.
 pub async fn logs(peers: &Peers, workers: &[WorkerAddress], id: u64) -> Result<Vec<Log>, Error> {
+    let saved = ask_one(peers, workers, |service| async move { service.logs(id, true).await });
+    let live = ask_each(peers, workers, |service| async move { service.logs(id, false).await });
+    let saved = saved.await;
+    let has_history = saved.is_some();
+    let mut replies = stream::iter(saved).chain(live);
     let mut logs: BTreeMap<(String, WorkerAddress), Log> = BTreeMap::new();
-    let mut read_history = false;
-    for place in workers {
-        let Ok(service) = peers.get(place) else { continue };
-        let mut received = Vec::new();
-        if !read_history && let Ok(reply) = service.logs(id, true).await {
-            read_history = true;
-            received = reply.logs;
-        }
-        if let Ok(reply) = service.logs(id, false).await {
-            received.extend(reply.logs);
-        }
-        for log in received {
-            let place = if log.place.is_empty() { place.clone() } else { WorkerAddress(log.place) };
+    while let Some((sender, reply)) = replies.next().await {
+        for log in reply.logs {
+            let place =
+                if log.place.is_empty() { sender.clone() } else { WorkerAddress(log.place) };
             let key = (log.label.clone(), place.clone());
             logs.entry(key).or_insert(Log { place, label: log.label, text: log.text });
         }
     }
-    if read_history || !logs.is_empty() {
+    if has_history || !logs.is_empty() {
         Ok(logs.into_values().collect())
     } else {
         Err(no_workers(workers))

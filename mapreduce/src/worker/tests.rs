@@ -111,20 +111,31 @@ async fn starting_worker_removes_only_its_own_leftovers() {
     assert_eq!(files(dir.path()), foreign.len());
 }
 
-/// A worker that has stalled: each fetch from it fails after [`FETCH_FAILS_AFTER`].
+/// A worker that has stalled: each fetch and query fails after [`CALL_FAILS_AFTER`].
 struct Silent {
     world: World,
     fetches: AtomicU32,
 }
 
-const FETCH_FAILS_AFTER: Duration = Duration::from_secs(20);
+const CALL_FAILS_AFTER: Duration = Duration::from_secs(20);
 
 impl Silent {
+    /// Makes the worker at `place` known to `worker`.
+    fn register(worker: &Worker, place: &WorkerAddress) -> Arc<Self> {
+        let silent = Arc::new(Self { world: worker.world.clone(), fetches: 0.into() });
+        worker.session().cluster.peers.add(place, Arc::<Self>::downgrade(&silent));
+        silent
+    }
+
+    async fn time_out<T>(&self) -> Result<T, Error> {
+        self.world.clock.sleep(CALL_FAILS_AFTER).await;
+        Err(Error::Worker { place: "silent".to_owned(), reason: "no answer".to_owned() })
+    }
+
     /// Registers the worker, and moves the first half of `sources` to it.
     fn take_half(worker: &Worker, sources: &mut [Source]) -> Arc<Self> {
-        let silent = Arc::new(Self { world: worker.world.clone(), fetches: 0.into() });
         let place = WorkerAddress("silent".to_owned());
-        worker.session().cluster.peers.add(&place, Arc::<Self>::downgrade(&silent));
+        let silent = Self::register(worker, &place);
         for source in sources.iter_mut().take(MAPS as usize / 2) {
             source.place.clone_from(&place.0);
         }
@@ -136,11 +147,10 @@ impl Silent {
 impl Service for Silent {
     async fn fetch(&self, _: proto::FetchRequest) -> Result<proto::FetchReply, Error> {
         self.fetches.fetch_add(1, Ordering::SeqCst);
-        self.world.clock.sleep(FETCH_FAILS_AFTER).await;
-        Err(Error::Worker { place: "silent".to_owned(), reason: "no answer".to_owned() })
+        self.time_out().await
     }
     async fn hello(&self) -> Result<proto::HelloReply, Error> {
-        std::future::pending().await
+        self.time_out().await
     }
     async fn map(&self, _: proto::MapRequest) -> Result<proto::MapReply, Error> {
         std::future::pending().await
@@ -161,13 +171,13 @@ impl Service for Silent {
         std::future::pending().await
     }
     async fn jobs(&self, _: bool) -> Result<proto::JobsReply, Error> {
-        std::future::pending().await
+        self.time_out().await
     }
     async fn kill(&self, _: u64) -> Result<bool, Error> {
-        std::future::pending().await
+        self.time_out().await
     }
     async fn logs(&self, _: u64, _: bool) -> Result<proto::LogsReply, Error> {
-        std::future::pending().await
+        self.time_out().await
     }
 }
 
@@ -192,7 +202,35 @@ async fn silent_source_is_given_up_once() {
     let reply = worker.reduce(request).await.unwrap();
     assert!(reply.lost.iter().map(|lost| lost.map).eq(0..MAPS / 2), "{reply:?}");
     assert_eq!(silent.fetches.load(Ordering::SeqCst), 5);
-    assert!(world.clock.now().since(started) < 2 * FETCH_FAILS_AFTER);
+    assert!(world.clock.now().since(started) < 2 * CALL_FAILS_AFTER);
+}
+
+#[virtual_time(threads)]
+#[test]
+async fn silent_workers_cost_a_query_at_most_one_wait() {
+    let dir = tempfile::tempdir().unwrap();
+    let (world, worker, _) = worker(test_world(), dir.path()).await;
+    let mut places: Vec<_> = (0..3).map(|it| WorkerAddress(format!("silent-{it}"))).collect();
+    let _silent: Vec<_> = places.iter().map(|place| Silent::register(&worker, place)).collect();
+    places.push(worker.place().clone());
+    let peers = &worker.session().cluster.peers.clone();
+    let queries = [
+        ("history", 0, crate::history(peers, &places).map(|it| it.is_ok()).boxed()),
+        ("jobs", 1, crate::jobs(peers, &places).map(|it| it.is_ok()).boxed()),
+        ("logs", 1, crate::logs(peers, &places, JOB).map(|it| it.is_ok()).boxed()),
+        ("find", 1, crate::find(peers, &places, "f").map(|it| is_no_job(&it)).boxed()),
+        ("kill", 1, crate::kill(peers, &places, JOB + 1).map(|it| is_no_job(&it)).boxed()),
+    ];
+    for (name, waits, query) in queries {
+        let started = world.clock.now();
+        assert!(query.await, "{name}");
+        let took = world.clock.now().since(started);
+        assert_eq!(took.as_secs() / CALL_FAILS_AFTER.as_secs(), waits, "{name}");
+    }
+}
+
+fn is_no_job<T>(result: &Result<T, Error>) -> bool {
+    matches!(result, Err(Error::NoJob(_)))
 }
 
 #[virtual_time(threads)]
@@ -224,7 +262,7 @@ async fn fetching_reduce_releases_its_slot_for_lost_maps() {
     let started = world.clock.now();
     let (reply, ()) = tokio::join!(worker.reduce(request), coordinating);
     assert_eq!(reply.unwrap().failed, "");
-    assert!(world.clock.now().since(started) < FETCH_FAILS_AFTER);
+    assert!(world.clock.now().since(started) < CALL_FAILS_AFTER);
     assert!(std::fs::read_to_string(output).unwrap().lines().all(|line| line.ends_with("\t40")));
 }
 
