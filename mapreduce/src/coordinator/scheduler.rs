@@ -197,7 +197,7 @@ struct Worker {
     last_heartbeat: Time,
     /// Consecutive failures. Workers with fewer failures are preferred.
     failures: u32,
-    /// When a slot last became free.
+    /// The start of the wait for a map with local input; see [`Worker::last_known_busy`].
     idle_since: Time,
     /// The number of slots that other jobs hold or wait for.
     others: u32,
@@ -460,8 +460,12 @@ impl Scheduler {
         attempt: (Task, u32),
     ) -> Option<Running> {
         let info = self.workers.get_mut(&worker)?;
+        let idle_since = match self.limits.rules {
+            Rules::Version6 => now,
+            Rules::Current => info.last_known_busy(now, &self.limits),
+        };
         let running = info.running.remove(&attempt)?;
-        info.idle_since = now;
+        info.idle_since = idle_since;
         self.reduces_saturated = false;
         self.update_free(worker);
         Some(running)

@@ -94,7 +94,11 @@ impl Scheduler {
     fn pick(&self, now: Time, worker: WorkerNo) -> Option<(Task, Option<bool>)> {
         let info = self.workers.get(&worker)?;
         let waited = self.has_waited(now, info);
-        if let Some((map, local)) = self.maps.pick(info.node, waited, self.eligible_for(worker)) {
+        let map = match self.limits.rules {
+            Rules::Version6 => self.maps.pick(info.node, waited, self.eligible_for(worker)),
+            Rules::Current => self.maps.pick_balanced(info.node, waited, self.eligible_for(worker)),
+        };
+        if let Some((map, local)) = map {
             return Some((Task::Map(map), local));
         }
         if !self.reducing {

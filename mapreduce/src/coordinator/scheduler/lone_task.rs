@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use world::Time;
 
-use super::{Effect, Reason, Rules, Running, Scheduler, SlotState, WorkerNo};
+use super::{Effect, Reason, Rules, Scheduler, SlotState, WorkerNo};
 use crate::protocol::task::Task;
 
 /// After a backup was cancelled, the next one starts when the task has run this many times as long.
@@ -57,10 +57,6 @@ impl Scheduler {
             running.next_backup = Duration::MAX;
         }
         is_lone_backup
-    }
-
-    fn attempt(&self, task: Task, (worker, attempt): (WorkerNo, u32)) -> Option<&Running> {
-        self.workers.get(&worker)?.running.get(&(task, attempt))
     }
 
     /// Another worker with an idle slot, if a backup of `first` is due.

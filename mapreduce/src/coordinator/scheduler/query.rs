@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use world::Time;
 
-use super::{Rules, Scheduler, SchedulerStats, SlotState, Worker, WorkerNo};
+use super::{Rules, Running, Scheduler, SchedulerStats, SlotState, Worker, WorkerNo};
 use crate::{data::input::plan::NodeNo, protocol::task::Task};
 
 impl Scheduler {
@@ -27,14 +27,22 @@ impl Scheduler {
         self.maps.are_done()
     }
 
+    pub(super) fn attempt(
+        &self,
+        task: Task,
+        (worker, attempt): (WorkerNo, u32),
+    ) -> Option<&Running> {
+        self.workers.get(&worker)?.running.get(&(task, attempt))
+    }
+
     /// Whether an attempt is running on a worker.
     pub(crate) fn is_running(&self, worker: WorkerNo, attempt: (Task, u32)) -> bool {
-        self.workers.get(&worker).is_some_and(|worker| worker.running.contains_key(&attempt))
+        self.attempt(attempt.0, (worker, attempt.1)).is_some()
     }
 
     /// The state of a running attempt, as last reported or assumed.
     pub(crate) fn slot_state(&self, worker: WorkerNo, attempt: (Task, u32)) -> Option<SlotState> {
-        Some(self.workers.get(&worker)?.running.get(&attempt)?.slot)
+        Some(self.attempt(attempt.0, (worker, attempt.1))?.slot)
     }
 
     /// The number of a live worker's slots that other jobs are known to hold or wait for.

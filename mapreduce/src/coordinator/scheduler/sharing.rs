@@ -9,19 +9,35 @@
 //!
 //! A worker returns only attempts that have not begun, so moving a task never runs it twice.
 
+use std::collections::BTreeSet;
+
 use world::Time;
 
-use super::{Effect, Running, Scheduler, SlotState, WorkerNo};
+use super::{Effect, Limits, Running, Scheduler, SlotState, Worker, WorkerNo};
 use crate::protocol::task::Task;
+
+impl Worker {
+    /// The last time at which all slots were certainly in use. The wait for local input counts from
+    /// then, and not from the end of each attempt: short tasks in one slot would keep another idle.
+    pub(super) fn last_known_busy(&self, now: Time, limits: &Limits) -> Time {
+        if self.load() >= self.slots as usize {
+            return now;
+        }
+        // The load of other jobs is only known as of the previous ping.
+        let ping = now - limits.locality_delay / 2;
+        let held_then = |it: &&Running| it.slot != SlotState::WaitsForMaps && it.since <= ping;
+        let load = self.others as usize + self.running.values().filter(held_then).count();
+        if load >= self.slots as usize { self.idle_since.max(ping) } else { self.idle_since }
+    }
+}
 
 impl Scheduler {
     pub(super) fn on_load(&mut self, now: Time, worker: WorkerNo, others: u32) {
         let Some(info) = self.workers.get_mut(&worker) else { return };
-        let was_busy = info.idle_slots() == 0;
+        let last_busy = info.last_known_busy(now, &self.limits);
         info.others = others;
-        // The slot has become idle at some time since the previous ping.
-        if was_busy && info.idle_slots() > 0 {
-            info.idle_since = info.idle_since.max(now - self.limits.locality_delay / 2);
+        if info.idle_slots() > 0 {
+            info.idle_since = last_busy;
         }
     }
 
@@ -70,20 +86,40 @@ impl Scheduler {
         let idle_slots = self.free.iter().flat_map(|number| {
             std::iter::repeat_n(*number, self.workers.get(number).map_or(0, |it| it.idle_slots()))
         });
-        let mut idle_slots: Vec<_> = idle_slots.collect();
+        let idle_slots: Vec<_> = idle_slots.collect();
         if idle_slots.is_empty() {
             return;
         }
-        for (worker, task, attempt) in self.movable_attempts() {
-            let takes_task = |idle: &WorkerNo| *idle != worker && self.would_take(now, *idle, task);
-            let Some(slot) = idle_slots.iter().position(takes_task) else { continue };
-            idle_slots.swap_remove(slot);
+        let mut movable = self.movable_attempts();
+        let mut chosen = self.match_to_slots(now, &movable, idle_slots.clone());
+        // A withdrawal that fails costs a tick. After one has, a second worker is asked too.
+        if self.queued_on.iter().any(|it| self.workers.get(it).is_some_and(|it| it.unanswered > 0))
+        {
+            let asked: BTreeSet<_> = chosen.iter().map(|(worker, ..)| *worker).collect();
+            movable.retain(|(worker, ..)| !asked.contains(worker));
+            chosen.extend(self.match_to_slots(now, &movable, idle_slots));
+        }
+        for (worker, task, attempt) in chosen {
             if let Some(running) = self.running_mut(worker, (task, attempt))
                 && !std::mem::replace(&mut running.is_withdrawing, true)
             {
                 effects.push(Effect::Withdraw { worker, task, attempt });
             }
         }
+    }
+
+    /// The first of `attempts` that each of `slots` would take.
+    fn match_to_slots(
+        &self,
+        now: Time,
+        attempts: &[(WorkerNo, Task, u32)],
+        mut slots: Vec<WorkerNo>,
+    ) -> Vec<(WorkerNo, Task, u32)> {
+        let finds_slot = |&(worker, task, _): &(WorkerNo, Task, u32)| {
+            let takes_task = |idle: &WorkerNo| *idle != worker && self.would_take(now, *idle, task);
+            slots.iter().position(takes_task).map(|slot| slots.swap_remove(slot)).is_some()
+        };
+        attempts.iter().copied().filter(finds_slot).collect()
     }
 
     /// Lets withdrawals be repeated, because a request can overtake the attempt that it names.

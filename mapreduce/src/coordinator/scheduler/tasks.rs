@@ -2,6 +2,7 @@
 //! because a job can have hundreds of thousands of tasks.
 
 use std::{
+    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
@@ -13,6 +14,8 @@ use crate::data::input::plan::NodeNo;
 const SKIP_AFTER_FAILURES: u32 = 2;
 /// Number of recent task durations kept for detecting stragglers.
 const MAX_DURATIONS: usize = 128;
+/// The most tasks that are compared for one slot, so that a choice costs the same in any job.
+const MAX_CANDIDATES: usize = 16;
 
 /// What an unsuccessful attempt counts against.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -197,6 +200,35 @@ impl Tasks {
         let number = *others.find(is_eligible)?;
         let has_hosts = !self.hosts[number as usize].is_empty();
         Some((number, has_hosts.then_some(false)))
+    }
+
+    /// Like [`Self::pick`], but leaves tasks to the hosts that have the fewest of their own, so that
+    /// those run out of local input later.
+    pub(crate) fn pick_balanced(
+        &self,
+        node: Option<NodeNo>,
+        waited: bool,
+        is_eligible: impl Fn(&TaskEntry) -> bool,
+    ) -> Option<(u32, Option<bool>)> {
+        let (first, is_local) = self.pick(node, waited, &is_eligible)?;
+        let candidates = match is_local {
+            Some(true) => self.idle_at.get(&node?)?,
+            Some(false) => &self.idle,
+            None => return Some((first, None)),
+        };
+        let shortest_backlog = |number: &u32| {
+            let others = self.hosts[*number as usize].iter().filter(|host| Some(**host) != node);
+            others
+                .map(|host| self.idle_at.get(host).map_or(0, BTreeSet::len))
+                .min()
+                .unwrap_or(usize::MAX)
+        };
+        let is_candidate = |number: &u32| {
+            is_eligible(&self.all[*number as usize]) && !self.hosts[*number as usize].is_empty()
+        };
+        let candidates =
+            candidates.range(first..).take(MAX_CANDIDATES).copied().filter(is_candidate);
+        Some((candidates.min_by_key(|number| Reverse(shortest_backlog(number)))?, is_local))
     }
 
     /// Starts an attempt. Returns its number and the records that it must skip.

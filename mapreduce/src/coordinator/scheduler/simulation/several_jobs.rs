@@ -54,8 +54,9 @@ struct Job {
 struct Outcome {
     /// The longest time for which one task waited and one worker was idle.
     longest_wait: u64,
-    local_maps: u64,
-    maps: u64,
+    /// The input of the maps. A map reads one byte in a millisecond.
+    bytes: u64,
+    local_bytes: u64,
     /// The number of tasks that were given a slot a second time.
     repeated: u64,
 }
@@ -109,6 +110,7 @@ impl Cluster {
         while cluster.jobs.iter().any(|job| !job.is_over) {
             assert!(cluster.now < 200_000, "seed {seed}: a job does not finish");
             (0..scenario.jobs).for_each(|job| cluster.coordinate(job));
+            cluster.note_idle_workers();
             (0..WORKERS as usize).for_each(|worker| cluster.work(worker));
             cluster.measure_waits();
             cluster.now += STEP;
@@ -226,12 +228,11 @@ impl Cluster {
             attempt.work_left = attempt.work_left.saturating_sub(STEP);
         }
         for Attempt { job, task, number, .. } in attempts.extract_if(.., |it| it.work_left == 0) {
-            // The wait for local input starts anew with each slot that becomes free.
-            self.idle_since[index] = None;
             if let Task::Map(map) = task {
                 let is_local = self.jobs[job].hosts[map as usize].contains(&NodeNo(index as u32));
-                self.outcome.local_maps += u64::from(is_local);
-                self.outcome.maps += 1;
+                let bytes = self.jobs[job].work[&task];
+                self.outcome.local_bytes += if is_local { bytes } else { 0 };
+                self.outcome.bytes += bytes;
             }
             let (worker, sizes) = (WorkerNo(index as u32), Sizes::new(&[1]));
             self.jobs[job].inbox.push(Event::Done { worker, task, attempt: number, sizes });
@@ -252,12 +253,16 @@ impl Cluster {
         }
     }
 
-    fn measure_waits(&mut self) {
+    fn note_idle_workers(&mut self) {
         for worker in 0..WORKERS as usize {
             let is_idle =
                 !self.is_stalled(worker) && self.load(worker, |_| true) < self.scenario.slots;
             self.idle_since[worker] = is_idle.then(|| self.idle_since[worker].unwrap_or(self.now));
         }
+    }
+
+    fn measure_waits(&mut self) {
+        self.note_idle_workers();
         let idle_since = self.idle_since.iter().flatten().min().copied().unwrap_or(self.now);
         for job in 0..self.jobs.len() {
             let tasks = self.jobs[job].work.keys().filter(|task| self.is_waiting(job, **task));
@@ -301,9 +306,11 @@ fn no_task_waits_beside_an_idle_worker() {
                 let outcome =
                     Cluster::run(seed, Scenario { rules: Rules::Current, jobs, slots, stall });
                 let scenario = format!("seed {seed}, {jobs} jobs, {slots} slots, stall at {stall}");
-                // A withdrawal from the stalled worker is given up only at the next tick.
-                let limit = MAX_WAIT + if stall < u64::MAX { TICK } else { 0 };
-                assert!(outcome.longest_wait <= limit, "{scenario}: {} ms", outcome.longest_wait);
+                assert!(
+                    outcome.longest_wait <= MAX_WAIT,
+                    "{scenario}: {} ms",
+                    outcome.longest_wait
+                );
                 assert!(stall < u64::MAX || outcome.repeated == 0, "{scenario}: a task ran twice");
             }
         }
@@ -317,12 +324,12 @@ fn old_rules_break_the_invariant() {
 }
 
 #[test]
-fn sharing_keeps_maps_local() {
+fn share_of_local_bytes_does_not_fall() {
     for (jobs, slots) in [(1, 1), (1, 3), (2, 1), (4, 2), (9, 1)] {
         let [old, current] = [Rules::Version6, Rules::Current].map(|rules| {
             let outcomes = seeds()
                 .map(|seed| Cluster::run(seed, Scenario { rules, jobs, slots, stall: u64::MAX }));
-            outcomes.fold((0, 0), |sum, it| (sum.0 + it.local_maps, sum.1 + it.maps))
+            outcomes.fold((0, 0), |sum, it| (sum.0 + it.local_bytes, sum.1 + it.bytes))
         });
         assert!(
             current.0 >= old.0,
