@@ -10,6 +10,7 @@ mod commit;
 mod discovery;
 mod driver;
 mod feed;
+mod pings;
 mod planning;
 mod standbys;
 mod status;
