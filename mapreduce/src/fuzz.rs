@@ -22,7 +22,7 @@ use crate::{
         spec::JobSpec,
         streaming::{
             encoding::{BinarySplitter, Encoding},
-            pipes,
+            pipes, unchecked_pipes,
         },
     },
 };
@@ -54,7 +54,11 @@ pub const DECODERS: &[Decoder] = &[
     },
     Decoder {
         name: "shell command",
-        decode: |input| str::from_utf8(input).ok().map(|text| drop(pipes::watch(text))),
+        decode: |input| {
+            let text = str::from_utf8(input).ok()?;
+            drop((pipes::watch(text), unchecked_pipes::find(text)));
+            Some(())
+        },
         samples: || vec![br#"cd x && a "${B}\"" 2>&1 | b 'c|d' \| | e; f"#.into()],
     },
 ];

@@ -10,6 +10,7 @@ pub(crate) mod pipes;
 pub(crate) mod properties;
 pub(crate) mod scripts;
 mod typed_bytes;
+pub(crate) mod unchecked_pipes;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -23,6 +23,8 @@ done <<'END'
 1 1 (false | cat) | cat
 1 1 f() { false | cat; }; f; echo later
 1 1 trap 'echo bye' EXIT; if true; then false | cat; fi
+1 1 echo "$(false | cat)"
+1 1 { false | cat; } & wait
 END
 # SIGPIPE changes neither a condition nor what runs next.
 printf 'right\t\n' >expected
@@ -34,6 +36,10 @@ sort | grep -q 1 && echo right || echo wrong
 if sort | grep -q 1; then echo right; else echo wrong; fi
 top() { sort | head -n 1; }; top >/dev/null; echo right
 END
+# Where strict cannot check a pipe, the job says so.
+run_under strict 'sh -c "false | cat"'
+says 'cannot check a pipe in a nested shell'
+run_under strict 'cat <(false | cat)' && fail 'a failure in a process substitution passes'
 run_under strict 'kill -PIPE $$' && fail 'SIGPIPE of the last stage passes'
 streaming -input in -reducer 'sh -c "false | cat"'
 says 'a program inside a pipe failed 1 time'

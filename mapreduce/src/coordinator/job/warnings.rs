@@ -11,6 +11,7 @@ use crate::{
             InputClass, Streaming,
             pipes::{self, Pipes},
             scripts::shell_text,
+            unchecked_pipes,
         },
     },
 };
@@ -72,9 +73,13 @@ fn small_files(program: &Streaming, splits: &[Split]) -> Option<String> {
 
 fn unwatched_pipe(program: &Streaming) -> Option<String> {
     let mut texts = program.commands().filter_map(shell_text);
+    if program.is_strict_shell {
+        let place = texts.find_map(unchecked_pipes::find)?;
+        return Some(format!("plumeria.shell=strict cannot check a pipe {place}"));
+    }
     let is_checked =
         |text: &str| text.contains("pipefail") || pipes::watch(text) != Pipes::Unwatched;
-    (!program.is_strict_shell && !texts.all(is_checked)).then(|| {
+    (!texts.all(is_checked)).then(|| {
         "if a program fails inside a pipe of this job's commands, nothing will notice; \
          -D plumeria.shell=strict makes that an error"
             .to_owned()

@@ -8,7 +8,11 @@ shopt -s inherit_errexit 2>/dev/null || true
 # Takes the statuses of a pipe's stages. The last one is the pipe's own, which errexit covers.
 plumeria_check() {
     while (($# > 1)); do
-        [[ $1 == 0 || $1 == 141 ]] || exit "$1"
+        if [[ $1 != 0 && $1 != 141 ]]; then
+            # Often nothing asks for the status of a subshell, as in echo "$(a | b)".
+            ((BASHPID == $$)) || kill -s USR1 $$
+            exit "$1"
+        fi
         shift
     done
     # A subshell does not inherit this trap.
@@ -17,4 +21,5 @@ plumeria_check() {
         trap 'plumeria_check "${PIPESTATUS[@]}"' EXIT
     fi
 }
+trap 'echo "a program failed inside a pipe of a subshell" >&2; exit 1' USR1
 trap 'plumeria_check "${PIPESTATUS[@]}"' DEBUG RETURN
