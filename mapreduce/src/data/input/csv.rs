@@ -16,7 +16,7 @@ use world::World;
 use super::{options::ReadOptions, plan::Split, scan::scan, version::InputFile};
 use crate::{data::files::Files, error::Error, proto::Piece};
 use bounds::Bounds;
-use quoting::{Quoting, delimiters_in, without_end};
+use quoting::{Dialects, without_end};
 
 /// A split of this many times the target size is worth a warning.
 const UNEVEN_FACTOR: u64 = 4;
@@ -66,28 +66,28 @@ pub(crate) enum Line {
 /// Follows the records in the lines of one map.
 #[derive(Default)]
 pub(crate) struct Rows {
-    /// `None` until the header has shown the delimiter.
-    quoting: Option<Quoting>,
+    /// `None` until the first line that is not empty.
+    dialects: Option<Dialects>,
     is_past_header: bool,
 }
 
 impl Rows {
     /// Classifies the next line, which includes its end. Also returns the bytes for the mapper, in two
-    /// parts: a record ends with LF, and a line break inside quotes stays as it is.
+    /// parts: a record ends with LF, and a line break that may be inside quotes stays as it is.
     pub(crate) fn next<'a>(&mut self, line: &'a [u8]) -> (Line, [&'a [u8]; 2]) {
         let text = without_end(line);
-        if self.quoting.is_none() && !text.is_empty() {
-            self.quoting =
-                Some(Quoting::new(delimiters_in(text).first().copied().unwrap_or(b','), None));
+        if self.dialects.is_none() && text.is_empty() {
+            return (Line::NoRow, [text, b"\n"]);
         }
-        let Some(quoting) = &mut self.quoting else { return (Line::NoRow, [text, b"\n"]) };
-        let kind = match (self.is_past_header, quoting.is_open) {
+        let dialects = self.dialects.get_or_insert_with(|| Dialects::new(text));
+        let kind = match (self.is_past_header, dialects.is_likely_open()) {
             (true, true) => Line::Continuation,
             (true, false) if !text.is_empty() => Line::Row,
             _ => Line::NoRow,
         };
-        quoting.advance(text);
-        self.is_past_header |= !quoting.is_open;
-        (kind, if quoting.is_open { [line, b""] } else { [text, b"\n"] })
+        dialects.advance(text);
+        self.is_past_header |= !dialects.is_likely_open();
+        let may_be_quoted = dialects.open().any(|is_open| is_open) && text.len() < line.len();
+        (kind, if may_be_quoted { [line, b""] } else { [text, b"\n"] })
     }
 }

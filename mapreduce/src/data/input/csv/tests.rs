@@ -85,6 +85,12 @@ proptest! {
 }
 
 #[test]
+fn rows_are_counted_whichever_delimiter_is_most_frequent() {
+    let file = format!("id;Name, Vorname, Titel\n{}", "1;\"a\nb\"\n".repeat(4));
+    assert_eq!(mapper_inputs(file.as_bytes(), 1000, 7).1, 4);
+}
+
+#[test]
 fn no_dialect_is_split_inside_a_row() {
     for (header, row) in [
         ("a,b\n", "1,\"say \\\"\nhello\\\"\"\n"),
@@ -99,6 +105,25 @@ fn no_dialect_is_split_inside_a_row() {
         let rows = vec![row.to_owned(); 9];
         let (inputs, _) = mapper_inputs((header.to_owned() + &rows.concat()).as_bytes(), 1, 7);
         assert_whole_rows(&inputs, header, &rows);
+    }
+}
+
+#[test]
+fn quoted_line_breaks_arrive_unchanged_in_every_dialect() {
+    for (header, row) in [
+        ("id;Name, Vorname, Titel;note", "1;x;\"a\r\nb\rc\""),
+        ("Name, Vorname\tnote", "x\t\"a\r\nb\rc\""),
+        ("a|b|c,note", "x,\"a\r\nb\rc\""),
+        ("a, b", "1, \"a\r\nb\rc\""),
+        ("a,b", "1,\"\\\"a\r\nb\rc\\\"\""),
+        ("a,b", "3.5\" disk,\"a\r\nb\rc\""),
+        ("Sales\r\na;b", "1;\"a\r\nb\rc\""),
+    ] {
+        let file = format!("{header}\r\n{}", format!("{row}\r\n").repeat(4));
+        for target in [1, 1000] {
+            let inputs = mapper_inputs(file.as_bytes(), target, 7).0.concat();
+            assert_eq!(inputs.matches(row).count(), 4, "{inputs:?}");
+        }
     }
 }
 
