@@ -22,7 +22,7 @@ pub(super) fn ship_all(programs: &mut Streaming, give: &mut Vec<FileToShip>, is_
     ship_scripts_in_working_directory(programs, give, is_file);
     let Streaming { mapper, combiner, reducer, map_debug, reduce_debug, .. } = programs;
     for command in [mapper, combiner, reducer, map_debug, reduce_debug].into_iter().flatten() {
-        ship_program(command, give, given);
+        ship_program(command, give, given, is_file);
         if let Some(script) = interpreted_script(command)
             && !is_in_working_directory(script)
             && !script.starts_with('/')
@@ -64,8 +64,13 @@ fn ship_scripts_in_working_directory(
 
 /// Makes a command run the shipped copy of its program. A program that is named by a relative path
 /// is shipped for that purpose, unless it lies inside a shipped directory or archive. The first `given`
-/// files are the user's own choice, and take precedence.
-fn ship_program(command: &mut CommandLine, give: &mut Vec<FileToShip>, given: usize) {
+/// files are the user's own choice, and stand in for a program of their name that does not exist.
+fn ship_program(
+    command: &mut CommandLine,
+    give: &mut Vec<FileToShip>,
+    given: usize,
+    is_file: IsFile<'_>,
+) {
     let Some(program) = command.first_mut() else { return };
     if program.starts_with('/') {
         if let Some(file) = give.iter().find(|file| file.path == *program && !file.archive) {
@@ -77,7 +82,7 @@ fn ship_program(command: &mut CommandLine, give: &mut Vec<FileToShip>, given: us
         return;
     }
     let name = file_name(program);
-    let is_given = give[..given].iter().any(|file| file.name == name);
+    let is_given = give[..given].iter().any(|file| file.name == name) && !is_file(program);
     *program = format!("./{}", if is_given { name.to_owned() } else { ship(program, give) });
 }
 
@@ -176,6 +181,8 @@ mod tests {
             ("", "python3.11 -u src/map.py", "src/map.py", "python3.11 -u ./map.py"),
             ("-file src/map.py", "python3 map.py", "src/map.py", "python3 map.py"),
             ("-file src/map.py", "python3 src/map.py", "src/map.py", "python3 ./map.py"),
+            ("-file lib/map.py", "src/map.py", "lib/map.py src/map.py", "./_map.py"),
+            ("-file lib/map.py", "absent/map.py", "lib/map.py", "./map.py"),
             ("-file src", "python3 src/map.py", "src", "python3 src/map.py"),
             (
                 "-D plumeria.shell=true",
