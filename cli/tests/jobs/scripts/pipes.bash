@@ -10,7 +10,7 @@ while read -r warns fails command; do
     code=0
     run_under strict "$command" || code=$?
     [ "$code" = "$fails" ] || fail "strict gives $code for $command"
-    ! grep -q plumeria_ stderr || fail "the message about $command shows the prelude"
+    ! grep -Eq 'plumeria_(strict|check|shell|failed)' stderr || fail "the message about $command shows the prelude"
 done <<'END'
 0 0 cat | cut -c 1
 0 0 yes | head -n 1
@@ -36,6 +36,9 @@ sort | grep -q 1 && echo right || echo wrong
 if sort | grep -q 1; then echo right; else echo wrong; fi
 top() { sort | head -n 1; }; top >/dev/null; echo right
 END
+# Bash goes on after a pipe that is a condition.
+run_under strict 'false | cat >tmp && cat tmp; rm tmp'
+says 'a program inside a pipe failed'
 # Where strict cannot check a pipe, the job says so.
 run_under strict 'sh -c "false | cat"'
 says 'cannot check a pipe in a nested shell'

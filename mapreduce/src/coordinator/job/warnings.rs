@@ -89,13 +89,16 @@ fn unwatched_pipe(program: &Streaming) -> Option<String> {
 /// The warnings about a job that has succeeded with these counters.
 #[must_use]
 pub fn warnings_after(spec: &JobSpec, counters: &Counters) -> Vec<String> {
-    // A strict command that survives a failed pipe has handled the failure.
     let is_strict = spec.streaming().is_some_and(|program| program.is_strict_shell);
     let failed = counters.get(JOB, name::FAILED_PIPE_STAGES);
-    let failed = (failed > 0 && !is_strict).then(|| {
+    let remedy = match is_strict {
+        true => "the shell goes on after a pipe that is followed by &&, || or &",
+        false => "-D plumeria.shell=strict fails the job and shows the error",
+    };
+    let failed = (failed > 0).then(|| {
         format!(
             "a program inside a pipe failed {failed} time(s), so the output may be incomplete, unless it \
-             was only grep without a match; -D plumeria.shell=strict fails the job and shows the error"
+             was only grep without a match; {remedy}"
         )
     });
     let dropped = (counters.get(JOB, name::DROPPED_UPDATES) > 0).then(|| {
