@@ -9,7 +9,7 @@ use client::{
 };
 use mapreduce::{
     JobInfo, Peers, WorkerAddress,
-    internal::{find_job, finished_jobs, responsive_workers, running_jobs},
+    internal::{find_job, finished_jobs, prompt_workers, running_jobs},
 };
 use wire::rights::MAIN_VOLUME;
 use world::World;
@@ -45,15 +45,20 @@ pub(crate) async fn ask_workers(
     let mut workers = addresses(world, client, timeout).await?;
     let peers = &Peers::new(world, Some(Remote::new(world, client, wire::Role::Tool, 0)?.me));
     let failure = |error| Failure::from_error(error_kind(&error), error);
-    if matches!(query, Query::Kill(_) | Query::Logs(_)) {
-        workers = responsive_workers(peers, &workers).await.map_err(failure)?;
-    }
-    let workers = &workers;
     let jobs = match &query {
-        Query::Running => running_jobs(peers, workers).await,
-        Query::History => finished_jobs(peers, workers).await,
+        Query::Running => running_jobs(peers, &workers).await,
+        Query::History => finished_jobs(peers, &workers).await,
         Query::Status(name) | Query::Kill(name) | Query::Logs(name) => {
-            find_job(peers, workers, name).await.map(|job| vec![job])
+            let prompt = prompt_workers(world, peers, &workers).await;
+            match find_job(peers, &prompt, name).await {
+                // A slow worker may have logs that no other has.
+                Ok(job) if matches!(query, Query::Logs(_)) => Ok(vec![job]),
+                Ok(job) => {
+                    workers = prompt;
+                    Ok(vec![job])
+                }
+                Err(_) => find_job(peers, &workers, name).await.map(|job| vec![job]),
+            }
         }
     };
     let jobs = jobs.map_err(failure)?;
@@ -68,8 +73,8 @@ pub(crate) async fn ask_workers(
         return Err(Failure::new(Kind::Failed, message));
     }
     match query {
-        Query::Kill(_) => mapreduce::kill(peers, workers, job.id).await.map_err(failure)?,
-        _ => answer.logs = mapreduce::logs(peers, workers, job.id).await.map_err(failure)?,
+        Query::Kill(_) => mapreduce::kill(peers, &workers, job.id).await.map_err(failure)?,
+        _ => answer.logs = mapreduce::logs(peers, &workers, job.id).await.map_err(failure)?,
     }
     Ok(answer)
 }

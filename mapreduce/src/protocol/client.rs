@@ -19,7 +19,7 @@ use crate::{
 
 /// Timeout of control RPCs.
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout of one fetch of map output.
+/// Timeout of one read of map output or of the history.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout of a whole attempt. Only a backstop: heartbeats detect dead workers, and the task
 /// timeout detects hung programs.
@@ -105,7 +105,8 @@ impl Service for Client {
     }
 
     async fn jobs(&self, over: bool) -> Result<JobsReply, Error> {
-        rpc!(self.jobs(JobsRequest { over }), RPC_TIMEOUT).await
+        let timeout = if over { FETCH_TIMEOUT } else { RPC_TIMEOUT };
+        rpc!(self.jobs(JobsRequest { over }), timeout).await
     }
 
     async fn kill(&self, job: u64) -> Result<bool, Error> {
@@ -113,6 +114,7 @@ impl Service for Client {
     }
 
     async fn logs(&self, job: u64, kept: bool) -> Result<LogsReply, Error> {
-        rpc!(self.logs(LogsRequest { job, kept }), RPC_TIMEOUT).await
+        let timeout = if kept { FETCH_TIMEOUT } else { RPC_TIMEOUT };
+        rpc!(self.logs(LogsRequest { job, kept }), timeout).await
     }
 }

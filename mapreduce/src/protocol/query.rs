@@ -14,6 +14,7 @@ use futures_util::{
     stream::{self, BoxStream},
 };
 use serde::{Deserialize, Serialize};
+use world::World;
 
 use super::{
     peers::{Peers, WorkerAddress},
@@ -25,6 +26,8 @@ use crate::{error::Error, proto::JobRow};
 
 /// The most workers that a query waits for at a time.
 const MAX_CONCURRENT_CALLS: usize = 256;
+/// A prompt worker answers within twice the time of the first, or at most this much later.
+const MIN_GRACE: Duration = Duration::from_millis(250);
 
 /// A running or finished job, as reported by the workers.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -117,16 +120,17 @@ fn greet(peers: &Peers, workers: &[WorkerAddress]) -> BoxStream<'static, WorkerA
     replies.map(|(place, _)| place).boxed()
 }
 
-/// The workers that answer. A series of queries to those waits for a stalled one only once.
-///
-/// # Errors
-/// [`Error::NoWorkers`] if there is none.
-pub async fn responsive_workers(
+/// The workers that answer at about the same time as the first. Each of a job's workers knows the job,
+/// so a query about one job can try these first, and then waits for no stalled worker.
+pub async fn prompt_workers(
+    world: &World,
     peers: &Peers,
     workers: &[WorkerAddress],
-) -> Result<Vec<WorkerAddress>, Error> {
-    let found: Vec<_> = greet(peers, workers).collect().await;
-    if found.is_empty() { Err(no_workers(workers)) } else { Ok(found) }
+) -> Vec<WorkerAddress> {
+    let (started, mut replies) = (world.clock.now(), greet(peers, workers));
+    let first = replies.next().await;
+    let grace = world.clock.now().since(started).max(MIN_GRACE);
+    stream::iter(first).chain(replies.take_until(world.clock.sleep(grace))).collect().await
 }
 
 /// Makes a `call` that reads the history. Any worker can serve it, so it goes to one that answers.
@@ -134,15 +138,15 @@ async fn ask_one<T, F: Future<Output = Result<T, Error>>>(
     peers: &Peers,
     workers: &[WorkerAddress],
     call: impl Fn(Arc<dyn Service>) -> F,
-) -> Option<(WorkerAddress, T)> {
-    let mut responsive = greet(peers, workers);
+) -> Result<(WorkerAddress, T), Error> {
+    let (mut responsive, mut error) = (greet(peers, workers), no_workers(workers));
     while let Some(place) = responsive.next().await {
-        let Ok(service) = peers.get(&place) else { continue };
-        if let Ok(reply) = call(service).await {
-            return Some((place, reply));
+        match call(peers.get(&place)?).await {
+            Ok(reply) => return Ok((place, reply)),
+            Err(failure) => error = failure,
         }
     }
-    None
+    Err(error)
 }
 
 /// Lists the running jobs.
@@ -194,7 +198,7 @@ pub async fn finished_jobs(
     workers: &[WorkerAddress],
 ) -> Result<Vec<ListedJob>, Error> {
     let reply = ask_one(peers, workers, |service| async move { service.jobs(true).await }).await;
-    let (_, reply) = reply.ok_or_else(|| no_workers(workers))?;
+    let (_, reply) = reply?;
     Ok(reply.jobs.into_iter().map(ListedJob::from).collect())
 }
 
@@ -256,7 +260,7 @@ pub async fn kill(peers: &Peers, workers: &[WorkerAddress], id: u64) -> Result<(
 pub async fn logs(peers: &Peers, workers: &[WorkerAddress], id: u64) -> Result<Vec<Log>, Error> {
     let saved = ask_one(peers, workers, |service| async move { service.logs(id, true).await });
     let live = ask_each(peers, workers, |service| async move { service.logs(id, false).await });
-    let saved = saved.await;
+    let saved = saved.await.ok();
     let has_history = saved.is_some();
     let mut replies = stream::iter(saved).chain(live);
     let mut logs: BTreeMap<(String, WorkerAddress), Log> = BTreeMap::new();

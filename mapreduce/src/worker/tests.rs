@@ -23,6 +23,7 @@ use crate::{
     protocol::{
         cluster::Cluster,
         peers::{Peers, WorkerAddress},
+        query::prompt_workers,
         service::Service,
         spec::JobSpec,
     },
@@ -216,6 +217,7 @@ async fn silent_workers_cost_a_query_at_most_one_wait() {
     let peers = &worker.session().cluster.peers.clone();
     let queries = [
         ("history", 0, crate::history(peers, &places).map(|it| it.is_ok()).boxed()),
+        ("prompt", 0, prompt_workers(&world, peers, &places).map(|it| it.len() == 1).boxed()),
         ("jobs", 1, crate::jobs(peers, &places).map(|it| it.is_ok()).boxed()),
         ("logs", 1, crate::logs(peers, &places, JOB).map(|it| it.is_ok()).boxed()),
         ("find", 1, crate::find(peers, &places, "f").map(|it| is_no_job(&it)).boxed()),
