@@ -47,7 +47,7 @@ pub(crate) use cleanup::notify_workers_of_end;
 use driver::JobDriver;
 use planning::Planner;
 
-/// How long the submitter of a successful job tries to save its history and remove its temporary files.
+/// How long the submitter of a job tries to save its history and remove its temporary files.
 /// A stalled worker may hold a lock for a lease, so a standby does what is left after this time.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -295,25 +295,9 @@ async fn run_to_completion(
     if matches!(finished, Err(Error::Deposed)) {
         return finished;
     }
-    let cleaning = async {
-        // Save the history before the journal is removed, because until then a standby can take over.
-        job.save_history().await;
-        let (files, output) = (files.as_ref(), &job.spec.output);
-        match &finished {
-            Ok(_) => locks::without_prefetch(output::clean_up(files, output, job.id)).await,
-            // Remove the output so that the job can be submitted again.
-            Err(_) => output::discard(files, output, job.id).await,
-        }
-    };
-    let removed = if role == Role::Submitter && finished.is_ok() && job.has_remote_standby() {
-        job.world.until(job.world.clock.now() + CLEANUP_TIMEOUT, cleaning).await.ok()
-    } else {
-        Some(cleaning.await)
-    };
+    let removed = clean_up(&job, role, finished.is_ok()).await;
     if removed.is_none() {
-        tracing::warn!(
-            "the output is complete, but its cleanup is slow; a worker will finish that"
-        );
+        tracing::warn!("the job is over, but its cleanup is slow; a worker will finish that");
     }
     if let Some(Err(error)) = &removed {
         tracing::warn!(%error, "cannot clean up after the job");
@@ -326,4 +310,29 @@ async fn run_to_completion(
         journal.close().await;
     }
     finished
+}
+
+/// Saves the history and removes the job's temporary files. `None` if that is left to a standby.
+async fn clean_up(job: &JobDriver, role: Role, has_succeeded: bool) -> Option<Result<(), Error>> {
+    let (files, output) = (job.files(), &job.spec.output);
+    // The history is saved before the journal is removed, because until then a standby can take over.
+    if !has_succeeded {
+        // These steps are never left to a standby. It would resume the job, and the job could not be
+        // submitted again meanwhile.
+        job.save_history().await;
+        if let Err(error) = output::retract(files.as_ref(), output, job.id).await {
+            return Some(Err(error));
+        }
+    }
+    let cleaning = async {
+        if has_succeeded {
+            job.save_history().await;
+        }
+        locks::without_prefetch(output::clean_up(files.as_ref(), output, job.id)).await
+    };
+    if role == Role::Submitter && job.has_remote_standby() {
+        job.world.until(job.world.clock.now() + CLEANUP_TIMEOUT, cleaning).await.ok()
+    } else {
+        Some(cleaning.await)
+    }
 }

@@ -276,6 +276,12 @@ pub(crate) async fn remove_staging(
 /// Durably removes the output of a failed job. An output with `_SUCCESS` is complete and is kept,
 /// whatever the state of its journals. Idempotent.
 pub(crate) async fn discard(files: &dyn Files, output: &str, job: u64) -> Result<(), Error> {
+    retract(files, output, job).await?;
+    clean_up(files, output, job).await
+}
+
+/// The first step of [`discard`]: frees the output's name, and leaves the rest to [`clean_up`].
+pub(crate) async fn retract(files: &dyn Files, output: &str, job: u64) -> Result<(), Error> {
     let moved = async {
         if !is_owned_by(files, output, job).await? || is_complete(files, output).await? {
             return Ok(());
@@ -292,6 +298,5 @@ pub(crate) async fn discard(files: &dyn Files, output: &str, job: u64) -> Result
         }
     };
     let failed = |error| Error::files(format!("removing the output {output}"), error);
-    moved.await.map_err(failed)?;
-    clean_up(files, output, job).await
+    moved.await.map_err(failed)
 }

@@ -89,6 +89,35 @@ fn real_time_workers_rejoin_a_job_after_losing_their_sessions() {
     assert_eq!(WORKERS.map(|name| cluster.pid(name)), pids);
 }
 
+/// The stalled worker holds the lock of a part, and its lease outlasts the test's deadline.
+#[test]
+fn real_time_job_is_killed_beside_a_stalled_worker() {
+    let cluster = Cluster::new();
+    cluster.start(&["--processes", "--lease", "10m"]);
+    fs::create_dir(cluster.path("started")).unwrap();
+    fs::write(cluster.path("mnt/in"), "a\nb\nc\nd\ne\nf\n").unwrap();
+    let reducer = format!("cat; touch {}/$$; sleep 3600", cluster.text("started"));
+    let mut job = Command::new(program());
+    job.args(["mr", "streaming", "-D", "plumeria.shell=true", "-numReduceTasks", "2"]);
+    job.args(["-input", &cluster.text("mnt/in"), "-output", &cluster.text("mnt/out")]);
+    let job = job.args(["-reducer", &reducer]);
+    let mut job = Process::start(job, &cluster.path("job.log")).unwrap();
+    eventually(|| {
+        let reducers = fs::read_dir(cluster.path("started")).unwrap().count();
+        let held = cluster.run(&["info", &cluster.text("mnt")]).stdout;
+        let is_released = !String::from_utf8_lossy(&held).contains("worker");
+        (reducers >= 2 && is_released).then_some(()).ok_or_else(|| read(&cluster, "job.log"))
+    });
+    let data = cluster.text("data");
+    let id = cluster.json(&["mr", "ls", &data])[0][0]["job"].as_str().unwrap().to_owned();
+    let _frozen = Frozen::new(cluster.pid(WORKERS[0]));
+    let killed = cluster.run(&["mr", "kill", &data, &id]);
+    assert!(killed.status.success(), "{killed:?}");
+    let code = job.wait_for_exit(DEADLINE).unwrap().code();
+    assert_eq!(code, Some(1), "{}", read(&cluster, "job.log"));
+    assert!(!cluster.path("mnt/out").exists());
+}
+
 /// The lease outlasts the test's deadline, so no step may wait for a lock of the stalled worker.
 #[test]
 fn real_time_stalled_worker_holds_up_no_job() {
