@@ -79,7 +79,7 @@ impl Rows {
         if self.dialects.is_none() && text.is_empty() {
             return (Line::NoRow, [text, b"\n"]);
         }
-        let dialects = self.dialects.get_or_insert_with(|| Dialects::new(text));
+        let dialects = self.dialects.get_or_insert_with(Dialects::new);
         let kind = match (self.is_past_header, dialects.is_likely_open()) {
             (true, true) => Line::Continuation,
             (true, false) if !text.is_empty() => Line::Row,

@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use super::quoting::{Dialects, delimiters_in, without_end};
+use super::quoting::{Dialects, has_delimiter, without_end};
 use crate::data::input::{plan::max_last_split, record::ParsedRecord};
 
 /// What is known about the header.
@@ -51,11 +51,11 @@ impl Bounds {
         let text = without_end(line.bytes);
         if self.dialects.is_none() {
             self.read_first_line(text);
-        } else if self.has_one_column && !delimiters_in(text).is_empty() {
+        } else if self.has_one_column && has_delimiter(text) {
             // The first line may be a title.
             self.header = Header::Uncertain;
         }
-        let dialects = self.dialects.get_or_insert_with(|| Dialects::new(text));
+        let dialects = self.dialects.get_or_insert_with(Dialects::new);
         dialects.advance(text);
         let open = || dialects.open();
         let is_bound = !open().any(|is_open| is_open) && !text.ends_with(b"\\");
@@ -81,7 +81,7 @@ impl Bounds {
         if text.is_empty() || text.starts_with(b"#") || text.starts_with(b"sep=") {
             self.header = Header::Uncertain;
         }
-        self.has_one_column = delimiters_in(text).is_empty();
+        self.has_one_column = !has_delimiter(text);
     }
 
     /// The length of the header, and the ranges of the splits.

@@ -11,9 +11,9 @@ use csv_core::{ReadRecordResult, Reader, ReaderBuilder};
 
 const DELIMITERS: [u8; 4] = [b',', b';', b'\t', b'|'];
 
-/// The usual delimiters that occur in `text`.
-pub(super) fn delimiters_in(text: &[u8]) -> Vec<u8> {
-    DELIMITERS.into_iter().filter(|delimiter| text.contains(delimiter)).collect()
+/// Whether one of the usual delimiters occurs in `text`.
+pub(super) fn has_delimiter(text: &[u8]) -> bool {
+    DELIMITERS.iter().any(|delimiter| text.contains(delimiter))
 }
 
 /// A line without its LF, CR or CR LF.
@@ -24,28 +24,55 @@ pub(super) fn without_end(line: &[u8]) -> &[u8] {
 
 /// Follows the quotes of all dialects from line to line.
 pub(super) struct Dialects {
-    /// For each delimiter: with doubled quotes, and with backslashes.
-    by_delimiter: Vec<[Quoting; 2]>,
+    /// While the header lasts, all delimiters, because a later line of it may bring the true one.
+    candidates: Vec<Candidate>,
     has_odd_quotes: bool,
+    is_past_header: bool,
+}
+
+/// The two dialects with one delimiter.
+struct Candidate {
+    delimiter: u8,
+    is_in_header: bool,
+    doubled: Quoting,
+    escaped: Quoting,
 }
 
 impl Dialects {
-    pub(super) fn new(header: &[u8]) -> Self {
-        let mut delimiters = delimiters_in(header);
-        delimiters.extend(delimiters.is_empty().then_some(b','));
-        let both = |delimiter| [None, Some(b'\\')].map(|escape| Quoting::new(delimiter, escape));
-        Self { by_delimiter: delimiters.into_iter().map(both).collect(), has_odd_quotes: false }
+    pub(super) fn new() -> Self {
+        let candidates = DELIMITERS.map(|delimiter| Candidate {
+            delimiter,
+            is_in_header: false,
+            doubled: Quoting::new(delimiter, None),
+            escaped: Quoting::new(delimiter, Some(b'\\')),
+        });
+        Self { candidates: candidates.into(), has_odd_quotes: false, is_past_header: false }
     }
 
     /// Reads the next line, which is given without its end.
     pub(super) fn advance(&mut self, text: &[u8]) {
+        self.follow_quotes(text);
+        if self.is_past_header {
+            return;
+        }
+        for candidate in &mut self.candidates {
+            candidate.is_in_header |= text.contains(&candidate.delimiter);
+        }
+        if !self.open().any(|is_open| is_open) {
+            let likely: Vec<_> = self.likely().map(|it| it.delimiter).collect();
+            self.candidates.retain(|it| likely.contains(&it.delimiter));
+            self.is_past_header = true;
+        }
+    }
+
+    fn follow_quotes(&mut self, text: &[u8]) {
         let quotes = memchr::memchr_iter(b'"', text).count();
         if quotes == 0 {
             return;
         }
         self.has_odd_quotes ^= quotes % 2 == 1;
         let has_backslash = memchr::memchr(b'\\', text).is_some();
-        for [doubled, escaped] in &mut self.by_delimiter {
+        for Candidate { doubled, escaped, .. } in &mut self.candidates {
             let is_same = !has_backslash && doubled.is_open == escaped.is_open;
             doubled.advance(text);
             if is_same {
@@ -56,15 +83,25 @@ impl Dialects {
         }
     }
 
+    /// The candidates whose delimiter is in the header. A header of one column counts as having commas.
+    fn likely(&self) -> impl Iterator<Item = &Candidate> {
+        let has_one_column = !self.candidates.iter().any(|it| it.is_in_header);
+        self.candidates
+            .iter()
+            .filter(move |it| it.is_in_header || has_one_column && it.delimiter == b',')
+    }
+
     /// For each dialect, whether the last line ended inside quotes.
     pub(super) fn open(&self) -> impl Iterator<Item = bool> {
-        self.by_delimiter.iter().flatten().map(|it| it.is_open).chain([self.has_odd_quotes])
+        self.likely()
+            .flat_map(|it| [it.doubled.is_open, it.escaped.is_open])
+            .chain([self.has_odd_quotes])
     }
 
     /// The best guess of whether the last line ended inside quotes. The number of quotes decides if the
     /// delimiters disagree.
     pub(super) fn is_likely_open(&self) -> bool {
-        let mut open = self.by_delimiter.iter().map(|[doubled, _]| doubled.is_open);
+        let mut open = self.likely().map(|it| it.doubled.is_open);
         if self.has_odd_quotes { open.any(|is_open| is_open) } else { open.all(|is_open| is_open) }
     }
 }

@@ -99,6 +99,7 @@ fn no_dialect_is_split_inside_a_row() {
         ("a b\n", "1 \"x\ny\"\n"),
         ("a,b\n", "3.5\" disk,\"x\ny\"\n"),
         ("a;b,c\n", "3.5\" disk;\"x\ny\"\n"),
+        ("\"a, b\nc\";d\n", "3.5\" disk;\"x\ny\"\n"),
         ("a\tb\n", "\"unclosed\t1\n"),
         ("a\tb\n", "1\tx\\\ny\n"),
     ] {
@@ -117,6 +118,7 @@ fn quoted_line_breaks_arrive_unchanged_in_every_dialect() {
         ("a, b", "1, \"a\r\nb\rc\""),
         ("a,b", "1,\"\\\"a\r\nb\rc\\\"\""),
         ("a,b", "3.5\" disk,\"a\r\nb\rc\""),
+        ("\"a\nb\";c", "3.5\" disk;\"a\r\nb\rc\""),
         ("Sales\r\na;b", "1;\"a\r\nb\rc\""),
     ] {
         let file = format!("{header}\r\n{}", format!("{row}\r\n").repeat(4));
