@@ -12,6 +12,8 @@ enum Token<'a> {
     Quoted(&'a str),
     Pipe,
     Background,
+    /// The start of `>(...)`, for which the shell does not wait.
+    Sink,
     /// Any other end of a command.
     End,
 }
@@ -19,34 +21,43 @@ enum Token<'a> {
 /// The place of such a pipe in `text`, and the remedy.
 pub(crate) fn find(text: &str) -> Option<&'static str> {
     let tokens = tokens(text);
-    if tokens.windows(3).any(is_nested_shell_with_pipe) {
-        return Some("in a nested shell; use bash -o pipefail -c there");
+    if tokens.split(|it| !matches!(it, Token::Word(_) | Token::Quoted(_))).any(has_nested_pipe) {
+        return Some("in a nested shell or in eval; use bash -o pipefail -c there");
     }
-    let has_background_pipe = tokens.split(|token| *token == Token::End).any(|list| {
-        list.iter().skip_while(|it| **it != Token::Pipe).any(|it| *it == Token::Background)
-    });
-    if has_background_pipe {
-        return Some("in the background; write { a | b; } & instead");
+    let last_background =
+        tokens.iter().rposition(|it| matches!(it, Token::Background | Token::Sink));
+    let is_in_background = |at| tokens[at] == Token::Sink || tokens[..at].contains(&Token::Pipe);
+    if last_background.is_some_and(is_in_background) {
+        return Some("in the background, as with & or >(...); run it in the foreground");
     }
     has_pipe_in_compound_stage(&tokens).then_some(
         "in a for, if or case that is itself a stage of a pipe; put that stage in braces",
     )
 }
 
-fn is_nested_shell_with_pipe(tokens: &[Token<'_>]) -> bool {
-    let [Token::Word(shell), Token::Word(option), Token::Quoted(text)] = *tokens else {
-        return false;
-    };
-    matches!(file_name(shell), "sh" | "bash" | "dash")
-        && option.ends_with('c')
-        && !text.contains("pipefail")
-        && self::tokens(text).contains(&Token::Pipe)
+/// Whether a simple command passes a pipe to another shell.
+fn has_nested_pipe(command: &[Token<'_>]) -> bool {
+    let is_shell = |token: &Token<'_>| matches!(token, Token::Word(word) if ["sh", "bash", "dash", "eval"].contains(&file_name(word)));
+    let has_pipe = |token: &Token<'_>| matches!(token, Token::Quoted(text) if !text.contains("pipefail") && tokens(text).contains(&Token::Pipe));
+    !command.contains(&Token::Word("pipefail"))
+        && command.iter().skip_while(|it| !is_shell(it)).any(has_pipe)
+}
+
+/// Whether a word that follows `before` can be a keyword.
+fn starts_command(before: &[Token<'_>]) -> bool {
+    match before.last() {
+        Some(Token::Word(word)) => {
+            ["do", "then", "else", "elif", "if", "while", "until", "{", "!", "time"].contains(word)
+        }
+        Some(Token::Quoted(_)) => false,
+        _ => true,
+    }
 }
 
 fn has_pipe_in_compound_stage(tokens: &[Token<'_>]) -> bool {
     // The positions of the compound commands that are open.
     let mut open = Vec::new();
-    for (at, token) in tokens.iter().enumerate() {
+    for (at, token) in tokens.iter().enumerate().filter(|(at, _)| starts_command(&tokens[..*at])) {
         match token {
             Token::Word("for" | "if" | "case" | "while" | "until") => open.push(at),
             Token::Word("done" | "fi" | "esac") => {
@@ -72,6 +83,9 @@ fn tokens(mut text: &str) -> Vec<Token<'_>> {
         let (token, length) = match text.as_bytes() {
             [b'|', b'|', ..] | [b'&', b'&', ..] => (Some(Token::End), 2),
             [b'<' | b'>', b'&', ..] | [b'&', b'>', ..] => (None, 2),
+            [b'>', b'(', ..] => (Some(Token::Sink), 2),
+            [b'#', ..] => (None, text.find('\n').unwrap_or(text.len())),
+            [b'\\', ..] => (None, text.chars().take(2).map(char::len_utf8).sum()),
             [b'|', b'&', ..] => (Some(Token::Pipe), 2),
             [b'|', ..] => (Some(Token::Pipe), 1),
             [b'&', ..] => (Some(Token::Background), 1),
@@ -83,7 +97,7 @@ fn tokens(mut text: &str) -> Vec<Token<'_>> {
                 (Some(Token::Quoted(quoted)), text.len().min(quoted.len() + 2))
             }
             _ => {
-                let length = text.find(|c| "|&;\n() \t<>'\"".contains(c)).unwrap_or(text.len());
+                let length = text.find(|c| "|&;\n() \t<>'\"\\".contains(c)).unwrap_or(text.len());
                 (Some(Token::Word(&text[..length])), length)
             }
         };
@@ -100,7 +114,14 @@ mod tests {
         for (place, text) in [
             ("nested", "sh -c 'a | b'"),
             ("nested", "xargs /bin/bash -ec \"a|b\" | c"),
+            ("nested", "bash -e -c 'a | b'"),
+            ("nested", "eval 'a | b'; c"),
             ("background", "a | b & wait"),
+            ("background", "a | while read x; do b; done & wait"),
+            ("background", "a | tee >(b | c)"),
+            ("braces", "# don't\nfor i in 1; do a | b; done | c"),
+            ("braces", "echo it\\'s; for i in 1; do a | b; done | c"),
+            ("braces", "for i in 1; do echo done; a | b; done | c"),
             ("background", "if x; then a |\n b >f 2>&1 & fi"),
             ("braces", "for i in 1; do a | b; done | c"),
             ("braces", "a | for i in 1; do while x; do b; done; b | c; done"),
@@ -112,7 +133,6 @@ mod tests {
         for text in [
             "a 2>&1 | b && c &>f",
             "a & b | c",
-            "{ a | b; } & wait",
             "awk '{ gsub(/a|b/, \"&\") } # for | done |' | c",
             "sh -c 'a || b' | c",
             "bash -c 'set -o pipefail; a | b'",
