@@ -44,7 +44,9 @@ pub mod internal {
         },
         protocol::{
             options::parse_with_scripts as streaming_options_with_scripts,
-            query::{ListedJob, find_job, finished_jobs, prompt_workers, running_jobs},
+            query::{
+                ListedJob, find_job, find_running_job, finished_jobs, prompt_workers, running_jobs,
+            },
             spec::{encoding::needs_current_proxy, mounts::set_mounts},
         },
     };

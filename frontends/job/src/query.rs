@@ -9,7 +9,7 @@ use client::{
 };
 use mapreduce::{
     JobInfo, Peers, WorkerAddress,
-    internal::{find_job, finished_jobs, prompt_workers, running_jobs},
+    internal::{find_job, find_running_job, finished_jobs, prompt_workers, running_jobs},
 };
 use wire::rights::MAIN_VOLUME;
 use world::World;
@@ -50,7 +50,11 @@ pub(crate) async fn ask_workers(
         Query::History => finished_jobs(peers, &workers).await,
         Query::Status(name) | Query::Kill(name) | Query::Logs(name) => {
             let prompt = prompt_workers(world, peers, &workers).await;
-            match find_job(peers, &prompt, name).await {
+            let found = match query {
+                Query::Kill(_) => find_running_job(peers, &prompt, name).await,
+                _ => find_job(peers, &prompt, name).await,
+            };
+            match found {
                 // A slow worker may have logs that no other has.
                 Ok(job) if matches!(query, Query::Logs(_)) => Ok(vec![job]),
                 Ok(job) => {
@@ -73,6 +77,10 @@ pub(crate) async fn ask_workers(
         return Err(Failure::new(Kind::Failed, message));
     }
     match query {
+        Query::Kill(_) if job.over => {
+            let message = format!("job {:016x} has already ended", job.id);
+            return Err(Failure::new(Kind::Usage, message));
+        }
         Query::Kill(_) => mapreduce::kill(peers, &workers, job.id).await.map_err(failure)?,
         _ => answer.logs = mapreduce::logs(peers, &workers, job.id).await.map_err(failure)?,
     }

@@ -220,7 +220,6 @@ pub async fn find_job(
     workers: &[WorkerAddress],
     name: &str,
 ) -> Result<ListedJob, Error> {
-    let digits = name.trim_start_matches("job_").trim_end_matches("_0001");
     let mut all = finished_jobs(peers, workers).await?;
     let finished: BTreeSet<_> = all.iter().map(|job| job.info.id).collect();
     // The history overrides a worker that still lists the job as running.
@@ -230,6 +229,23 @@ pub async fn find_job(
             .into_iter()
             .filter(|it| !finished.contains(&it.info.id)),
     );
+    only_match(all, name)
+}
+
+/// Like [`find_job`], among the running jobs. Unlike the history, those are known without any lock.
+///
+/// # Errors
+/// As there.
+pub async fn find_running_job(
+    peers: &Peers,
+    workers: &[WorkerAddress],
+    name: &str,
+) -> Result<ListedJob, Error> {
+    only_match(running_jobs(peers, workers).await?, name)
+}
+
+fn only_match(all: Vec<ListedJob>, name: &str) -> Result<ListedJob, Error> {
+    let digits = name.trim_start_matches("job_").trim_end_matches("_0001");
     let mut matching =
         all.into_iter().filter(|it| format!("{:016x}", it.info.id).starts_with(digits));
     match (matching.next(), matching.next()) {
