@@ -110,12 +110,18 @@ fn real_time_job_is_killed_beside_a_stalled_worker() {
     });
     let data = cluster.text("data");
     let id = cluster.json(&["mr", "ls", &data])[0][0]["job"].as_str().unwrap().to_owned();
-    let _frozen = Frozen::new(cluster.pid(WORKERS[0]));
+    let frozen = Frozen::new(cluster.pid(WORKERS[0]));
     let killed = cluster.run(&["mr", "kill", &data, &id]);
     assert!(killed.status.success(), "{killed:?}");
     let code = job.wait_for_exit(DEADLINE).unwrap().code();
     assert_eq!(code, Some(1), "{}", read(&cluster, "job.log"));
     assert!(!cluster.path("mnt/out").exists());
+    // The stalled worker may be the standby that has to end the job.
+    drop(frozen);
+    eventually(|| {
+        let jobs = cluster.json(&["mr", "ls", &data]).remove(0);
+        (jobs[0].is_null()).then_some(()).ok_or_else(|| jobs.to_string())
+    });
 }
 
 /// The lease outlasts the test's deadline, so no step may wait for a lock of the stalled worker.

@@ -76,13 +76,13 @@ impl Takeover<'_> {
         let ended = History::new(self.world, &self.cluster.files).find(job).await;
         let ended = ended.map_err(|error| Error::files("reading the job history", error))?;
         if ended.as_ref().is_some_and(|view| view.progress.phase == Phase::Failed) {
-            return self.clean_up().await;
+            return self.clean_up(replica).await;
         }
         let is_framework_error =
             markers::is_owned_by(files, output, job).await.map_err(check_failed)?;
         // Anything now at the output path belongs to someone else.
         if ended.is_some() && !is_framework_error {
-            return self.clean_up().await;
+            return self.clean_up(replica).await;
         }
         if is_framework_error
             && markers::has_kill_marker(files, output, job).await.map_err(check_failed)?
@@ -125,7 +125,7 @@ impl Takeover<'_> {
             {
                 Ok(Decision::Fail(self.output_replaced()))
             }
-            Ok(None) => self.clean_up().await,
+            Ok(None) => self.clean_up(replica).await,
             Err(Error::NoJob(_)) => Ok(Decision::Fail(self.output_replaced())),
             Err(error @ (Error::Diverged { .. } | Error::Journal(_))) => Ok(Decision::Fail(error)),
             Err(error @ Error::Release(_)) => {
@@ -156,8 +156,12 @@ impl Takeover<'_> {
     }
 
     /// Removes the remains of a finished job.
-    async fn clean_up(&self) -> Result<Decision, Error> {
+    async fn clean_up(&self, replica: &Replica) -> Result<Decision, Error> {
         tracing::debug!(job = self.job, "job is already over; cleaning up");
+        // This comes first, because the files may wait for the lease of a stalled worker.
+        let workers = replica.state().into_iter().flat_map(|(_, machine)| machine.workers());
+        let workers: Vec<_> = workers.cloned().map(WorkerAddress).collect();
+        job::notify_workers_of_end(self.world, self.cluster, &workers, (self.job, self.term)).await;
         output::discard(self.files.as_ref(), self.output, self.job).await?;
         Ok(Decision::Over)
     }
