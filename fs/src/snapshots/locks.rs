@@ -201,6 +201,10 @@ impl Locks for SnapshotLocks {
         Err(Error::Protocol("this client cannot list sessions".to_owned()))
     }
 
+    async fn without_silent_holders(&self, spans: Vec<Span>, _: Mode) -> Vec<Span> {
+        spans
+    }
+
     async fn may_be_silent(&self, _: SessionId) -> bool {
         false
     }

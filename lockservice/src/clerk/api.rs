@@ -134,6 +134,13 @@ pub trait Locks: Send + Sync {
         false
     }
 
+    /// Those of `spans` for which no request in `mode` would wait for a holder that may be silent or
+    /// dead. Such a request can end the holder's session. Returns all if the service cannot tell.
+    #[doc(hidden)]
+    async fn without_silent_holders(&self, spans: Vec<Span>, _mode: Mode) -> Vec<Span> {
+        spans
+    }
+
     /// Sets the stats (a small JSON object) that the next renewal sends for `plumeria status`.
     fn report(&self, stats: String);
 

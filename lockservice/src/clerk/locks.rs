@@ -145,6 +145,10 @@ impl Locks for Clerk {
         self.shared.may_be_silent(peer).await
     }
 
+    async fn without_silent_holders(&self, spans: Vec<Span>, mode: Mode) -> Vec<Span> {
+        self.shared.without_silent_holders(spans, mode).await
+    }
+
     fn report(&self, stats: String) {
         *self.shared.report.lock() = stats;
     }

@@ -6,7 +6,7 @@ use super::{RPC_TIMEOUT, Shared};
 use crate::protocol::{
     error::Error,
     message::SessionRow,
-    name::{Name, SessionId},
+    name::{Mode, Name, SessionId, Span},
     shards,
 };
 
@@ -20,6 +20,17 @@ impl Shared {
         // A client renews with two thirds of its lease left, and is overdue with half.
         let is_late = |row: &SessionRow| row.live && row.lease_left < self.lease * 3 / 5;
         rows.iter().any(|row| row.session == peer && is_late(row))
+    }
+
+    /// See [`crate::Locks::without_silent_holders`].
+    pub(super) async fn without_silent_holders(&self, spans: Vec<Span>, mode: Mode) -> Vec<Span> {
+        let deadline = self.world.clock.now() + RPC_TIMEOUT;
+        let ask = async {
+            let spans: Result<Vec<_>, _> = spans.iter().map(|it| self.to_service(*it)).collect();
+            self.service.find_silent_blockers(self.session, &spans?, mode, deadline).await
+        };
+        let Ok(Ok(is_blocked)) = self.world.until(deadline, ask).await else { return spans };
+        spans.into_iter().zip(is_blocked).filter(|it| !it.1).map(|(span, _)| span).collect()
     }
 
     /// See [`crate::Locks::sessions_without`].

@@ -41,7 +41,11 @@ pub fn rules() -> Rules {
     let session = ["OpenSession", "Listen", "Renew", "CloseSession"];
     Rules::new()
         .allow(LOCKS, &session, Rule::AnyOf(SESSION_HOLDERS))
-        .allow(LOCKS, &["Request", "Relay", "TransferLocks"], Rule::AnyOf(READERS))
+        .allow(
+            LOCKS,
+            &["Request", "Relay", "TransferLocks", "FindSilentBlockers"],
+            Rule::AnyOf(READERS),
+        )
         .allow(LOCKS, &["TellRecovered", "TellEstate"], Rule::AnyOf(WRITERS))
         .allow(LOCKS, &["RetainSession", "ResumeSession", "ReportCrash"], Rule::AnyOf(READERS))
         .allow(LOCKS, &["ExpireSilent"], Rule::AnyOf(WRITERS))

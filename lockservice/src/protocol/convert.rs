@@ -51,11 +51,11 @@ fn decode_mode(mode: i32) -> Decoded<Option<Mode>> {
     }
 }
 
-fn decode_required_mode(mode: i32) -> Decoded<Mode> {
+pub(crate) fn decode_required_mode(mode: i32) -> Decoded<Mode> {
     decode_mode(mode)?.ok_or(DecodeError("lock mode is missing"))
 }
 
-fn encode_mode(mode: Option<Mode>) -> i32 {
+pub(crate) fn encode_mode(mode: Option<Mode>) -> i32 {
     match mode {
         None => proto::Mode::None as i32,
         Some(Mode::Shared) => proto::Mode::Shared as i32,

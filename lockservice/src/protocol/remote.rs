@@ -19,7 +19,7 @@ pub use self::server::{Adapter, adapter, adapter_with_volumes};
 pub(crate) use self::status::{from_status, invalid_reply, invalid_request, to_status};
 use crate::protocol::{
     convert::{
-        decode_event, decode_lock_rows, decode_session_id, decode_session_row,
+        decode_event, decode_lock_rows, decode_session_id, decode_session_row, encode_mode,
         groups::{
             decode_assignment, decode_group_reply, decode_loads, decode_locks_to_recover,
             decode_part, encode_group_at,
@@ -34,7 +34,7 @@ use crate::protocol::{
         Assignment, Client, GroupCommand, GroupPart, GroupReply, LoadRow, LockOp, LockRows,
         LocksToRecover, Opened, Renewal, Seq, SessionRow,
     },
-    name::{Grant, Name, SessionId},
+    name::{Grant, Mode, Name, SessionId, Span},
     namespace::Namespace,
     proto::{self, lock_service_client::LockServiceClient},
     relay::Relay,
@@ -274,6 +274,22 @@ impl Service for Remote {
             client.report_crash(request).await
         };
         self.call(deadline, message, call).await.map(|proto::Done {}| ())
+    }
+
+    async fn find_silent_blockers(
+        &self,
+        session: SessionId,
+        spans: &[Span],
+        mode: Mode,
+        deadline: Time,
+    ) -> Result<Vec<bool>, Error> {
+        let spans = spans.iter().map(|span| (*span).into()).collect();
+        let message =
+            proto::WantedSpans { session: session.0, spans, mode: encode_mode(Some(mode)) };
+        let call = |mut client: LockServiceClient<_>, request| async move {
+            client.find_silent_blockers(request).await
+        };
+        self.call(deadline, message, call).await.map(|reply: proto::BlockedSpans| reply.is_blocked)
     }
 
     async fn expire_silent(

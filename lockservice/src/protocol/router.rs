@@ -20,7 +20,7 @@ use crate::protocol::{
         LocksToRecover, Opened, Renewal, Seq, SessionRow,
         registry::{Op, OpResults, Query, QueryResults, Revision, WatchSpec},
     },
-    name::{Grant, Name, SessionId},
+    name::{Grant, Mode, Name, SessionId, Span},
     namespace::Namespace,
     relay::Relay,
     service::{self, Events, Service},
@@ -331,6 +331,19 @@ impl Service for Router {
     ) -> Result<(), Error> {
         self.call_leader(deadline, |member, until| async move {
             member.report_crash(session, nonce, is_cache_gone, until).await
+        })
+        .await
+    }
+
+    async fn find_silent_blockers(
+        &self,
+        session: SessionId,
+        spans: &[Span],
+        mode: Mode,
+        deadline: Time,
+    ) -> Result<Vec<bool>, Error> {
+        self.call_leader(deadline, |member, until| async move {
+            member.find_silent_blockers(session, spans, mode, until).await
         })
         .await
     }

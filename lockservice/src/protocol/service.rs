@@ -15,7 +15,7 @@ use crate::protocol::{
         Assignment, Client, Event, GroupCommand, GroupPart, GroupReply, LoadRow, LockOp, LockRows,
         LocksToRecover, Opened, Renewal, Seq, SessionRow,
     },
-    name::{Grant, Name, SessionId},
+    name::{Grant, Mode, Name, SessionId, Span},
     namespace::Namespace,
     relay::Relay,
     store::Store,
@@ -118,6 +118,19 @@ pub trait Service: Store {
         _: Time,
     ) -> Result<(), Error> {
         Ok(())
+    }
+
+    /// For each of `spans`, whether a request of `session` would wait for a holder that is dead or has
+    /// missed a renewal. The answer is only a hint, for requests that the caller can do without.
+    #[doc(hidden)]
+    async fn find_silent_blockers(
+        &self,
+        _: SessionId,
+        spans: &[Span],
+        _: Mode,
+        _: Time,
+    ) -> Result<Vec<bool>, Error> {
+        Ok(vec![false; spans.len()])
     }
 
     /// Reports that the process of a session is dead. The session then expires with its lease,

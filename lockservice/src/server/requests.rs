@@ -20,7 +20,7 @@ use crate::{
             Assignment, Client, Command, Event, GroupCommand, GroupPart, GroupReply, LoadRow,
             LockOp, LockRows, LocksToRecover, Opened, Renewal, Reply, Seq, SessionRow,
         },
-        name::{Grant, Name, SessionId},
+        name::{Grant, Mode, Name, SessionId, Span},
         namespace::Namespace,
         profile::ClassRefusal,
         relay::Relay,
@@ -253,6 +253,16 @@ impl Service for Server {
         deadline: Time,
     ) -> Result<(), Error> {
         self.end_crashed_session(session, nonce, is_cache_gone, deadline).await
+    }
+
+    async fn find_silent_blockers(
+        &self,
+        session: SessionId,
+        spans: &[Span],
+        mode: Mode,
+        _: Time,
+    ) -> Result<Vec<bool>, Error> {
+        self.silent_blockers(session, spans, mode)
     }
 
     async fn expire_silent(

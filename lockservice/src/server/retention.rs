@@ -29,7 +29,7 @@ use crate::{
     protocol::{
         error::Error,
         message::{LockOp, Reply},
-        name::SessionId,
+        name::{Mode, SessionId, Span},
         namespace::Namespace,
         retention::RetentionCommand,
     },
@@ -99,6 +99,33 @@ impl Server {
                 .collect()
         });
         self.expire_if_silent(sessions, deadline).await
+    }
+
+    /// See [`crate::Service::find_silent_blockers`]. The tables of the other shards may lag here.
+    pub(super) fn silent_blockers(
+        &self,
+        session: SessionId,
+        spans: &[Span],
+        mode: Mode,
+    ) -> Result<Vec<bool>, Error> {
+        if self.engine.leading().is_none() {
+            return Err(Error::NotLeader { leader: None });
+        }
+        let silent: BTreeSet<SessionId> = {
+            let (leases, now) = (&self.inner.lock().leases, self.world.clock.now());
+            let is_silent = |(other, is_live): &(SessionId, bool)| {
+                !is_live || leases.is_overdue(*other, now, self.config.lease)
+            };
+            let all = self.look(|table| table.holding_sessions().collect::<Vec<_>>());
+            all.into_iter().filter(is_silent).map(|(other, _)| other).collect()
+        };
+        let shards = self.siblings.get().into_iter().flatten().skip(1).filter_map(Weak::upgrade);
+        let shards: Vec<_> = shards.collect();
+        let is_blocked = |span: &Span| {
+            let mut servers = shards.iter().map(Arc::as_ref).chain([self]);
+            servers.any(|it| it.look(|table| table.is_blocked_by(&silent, session, *span, mode)))
+        };
+        Ok(spans.iter().map(|span| !silent.is_empty() && is_blocked(span)).collect())
     }
 
     /// Expires the silent sessions whose advisory locks would make one of `ops` fail. A request that

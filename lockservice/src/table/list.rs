@@ -16,6 +16,12 @@ impl Table {
         self.sessions.get(&session).map(|row| &row.client)
     }
 
+    /// The sessions that may hold locks, each with whether it is live.
+    pub(crate) fn holding_sessions(&self) -> impl Iterator<Item = (SessionId, bool)> {
+        let holding = self.sessions.iter().filter(|(_, row)| row.state != State::Ended);
+        holding.map(|(session, row)| (*session, row.state == State::Live))
+    }
+
     /// Lists live and dead sessions. The lease and stats fields are left for the leader to fill in.
     #[must_use]
     pub fn list_sessions(&self) -> Vec<SessionRow> {

@@ -426,6 +426,17 @@ impl Table {
         self.revocations_for(session, &self.pieces.held_by(session))
     }
 
+    /// Whether one of `holders` would make a request of `session` wait.
+    pub(crate) fn is_blocked_by(
+        &self,
+        holders: &BTreeSet<SessionId>,
+        session: SessionId,
+        need: Span,
+        mode: Mode,
+    ) -> bool {
+        self.conflicting_holders(session, need, mode).iter().any(|(it, ..)| holders.contains(it))
+    }
+
     /// The holders that block `waiter`.
     pub(super) fn blockers_of(&self, waiter: &Waiter) -> Vec<SessionId> {
         let mut blockers: Vec<SessionId> = self

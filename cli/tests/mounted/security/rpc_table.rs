@@ -59,6 +59,8 @@ fn lock_rows(own: u64, foreign: u64) -> Vec<Row> {
         (LOCKS, "RetainSession foreign", session(foreign), NOBODY),
         (LOCKS, "ResumeSession", session(own), READERS),
         (LOCKS, "ResumeSession foreign", session(foreign), NOBODY),
+        (LOCKS, "FindSilentBlockers", session(own), READERS),
+        (LOCKS, "FindSilentBlockers foreign", session(foreign), NOBODY),
         (LOCKS, "ExpireSilent", session(foreign), WRITERS),
         (LOCKS, "TransferLocks", transfer(own, own), READERS),
         (LOCKS, "TransferLocks from", transfer(foreign, own), NOBODY),

@@ -12,7 +12,8 @@ use super::{MAX_RPC_TIMEOUT, invalid_request, to_status};
 use crate::protocol::{
     access::{self, VolumeNames},
     convert::{
-        DecodeError, decode_client, decode_lock_ops, decode_session_id,
+        DecodeError, decode_client, decode_lock_ops, decode_required_mode, decode_session_id,
+        decode_span,
         groups::{decode_group_at, decode_group_command, encode_locks_to_recover},
         millis, required,
         transfer::{decode_transfer, encode_transferred},
@@ -188,6 +189,21 @@ impl LockService for Adapter {
         let resume = Resume::decode(request.into_inner()).map_err(invalid_request)?;
         let forfeited = self.service.resume(resume, self.deadline()).await;
         Ok(Response::new(forfeited.map_err(|error| to_status(&error))?.encode()))
+    }
+
+    async fn find_silent_blockers(
+        &self,
+        request: Request<proto::WantedSpans>,
+    ) -> RpcResult<proto::BlockedSpans> {
+        access::check_session(&request, request.get_ref().session)?;
+        let proto::WantedSpans { session, spans, mode } = request.into_inner();
+        let session = decode_session_id(session).map_err(invalid_request)?;
+        let mode = decode_required_mode(mode).map_err(invalid_request)?;
+        let spans: Result<Vec<_>, _> = spans.into_iter().map(Some).map(decode_span).collect();
+        let spans = spans.map_err(invalid_request)?;
+        let found = self.service.find_silent_blockers(session, &spans, mode, self.deadline()).await;
+        let is_blocked = found.map_err(|error| to_status(&error))?;
+        Ok(Response::new(proto::BlockedSpans { is_blocked }))
     }
 
     async fn expire_silent(

@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use futures_util::{StreamExt, stream::BoxStream};
 use lockservice::{
-    Error, Grant, Namespace, SessionId, Transfer, Transferred,
+    Error, Grant, Mode, Namespace, SessionId, Span, Transfer, Transferred,
     internal::{Forfeited, Resume},
     message::{Assignment, Client, Event, LockOp, LockRows, Opened, Renewal, Seq, SessionRow},
     registry::{Op, OpResults, Query, QueryResults, Revision, Store, WatchBatches, WatchSpec},
@@ -220,6 +220,20 @@ impl Service for LockConnection {
     ) -> Result<(), Error> {
         self.call(deadline, move |service_slot, until| async move {
             service_slot.report_crash(session, nonce, is_cache_gone, until).await
+        })
+        .await
+    }
+
+    async fn find_silent_blockers(
+        &self,
+        session: SessionId,
+        spans: &[Span],
+        mode: Mode,
+        deadline: Time,
+    ) -> Result<Vec<bool>, Error> {
+        let spans = spans.to_vec();
+        self.call(deadline, move |service_slot, until| async move {
+            service_slot.find_silent_blockers(session, &spans, mode, until).await
         })
         .await
     }
