@@ -137,7 +137,7 @@ impl Tx<'_> {
             at = page_at(extent, prefix);
         }
         self.inode_mut(dir)?.size += 1;
-        self.state.changed_directories.add(dir);
+        self.state.changed_directories.add(dir, self.ctx.world.clock.now());
         self.state.lent.newest_entry = Some((dir, hash));
         Ok(())
     }
@@ -169,7 +169,7 @@ impl Tx<'_> {
         }
         let inode = self.inode_mut(dir)?;
         inode.size = inode.size.saturating_sub(1);
-        self.state.changed_directories.add(dir);
+        self.state.changed_directories.add(dir, self.ctx.world.clock.now());
         Ok(())
     }
 

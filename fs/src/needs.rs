@@ -65,9 +65,13 @@ impl NeedProvider {
             // The attempt saw no lock as held, so it may have lacked nothing else.
             return Ok(());
         }
+        if access == Access::Operation && self.lock_for_change(&need, retry, deadline).await? {
+            return Ok(());
+        }
         match need {
             Need::Lock(name, mode) => {
                 self.prefetch_open_file_locks(name, mode, access, retry, deadline).await;
+                self.prefetch_upgrades(name, mode, access, retry, deadline).await;
                 ctx.with_deadline(deadline, LOCK_HOLDER, self.lock(retry, name, mode)).await
             }
             Need::Entry(found, mode) => self.lock_entry(found, mode, retry, deadline).await,
@@ -138,6 +142,53 @@ impl NeedProvider {
                 self.quotas.recall_usage(quota, retry, deadline).await
             }
             Need::QuotaReclaim => self.quotas.pause_for_reclaim(retry).await,
+        }
+    }
+
+    /// If `need` is that of a reader of a directory, and a change will probably follow, takes the
+    /// directory's exclusive lock. Returns whether it did.
+    async fn lock_for_change(
+        &self,
+        need: &Need,
+        retry: &mut RetryState<'_>,
+        deadline: Time,
+    ) -> Result<bool, Error> {
+        let missing = match *need {
+            Need::Lock(name, Mode::Shared) => InodeNo::of_lock(name),
+            Need::Entry(Found { ino, .. }, Mode::Shared) | Need::Loan(ino, ..) => Some(ino),
+            _ => None,
+        };
+        let Some(ino) = missing.filter(|ino| retry.missed.replace(*ino) != Some(*ino)) else {
+            return Ok(false);
+        };
+        let Some(changed) = self.sharing.guess_change(ino) else { return Ok(false) };
+        // Waiting for a lock while holding others could deadlock.
+        retry.pins.clear();
+        let acquire = self.ctx.acquire(Span::one(ino.lock()), Mode::Exclusive);
+        let pin = self.ctx.with_deadline(deadline, LOCK_HOLDER, acquire).await?;
+        retry.guess = Some(self.sharing.hold_for_change(ino, pin, changed));
+        Ok(true)
+    }
+
+    /// Once per operation, upgrades the locks of the files that a walk will change next.
+    async fn prefetch_upgrades(
+        &self,
+        name: Name,
+        mode: Mode,
+        access: Access,
+        retry: &mut RetryState<'_>,
+        deadline: Time,
+    ) {
+        let is_change = mode == Mode::Exclusive && matches!(access, Access::Operation | Access::Io);
+        if is_change
+            && !retry.has_prefetched
+            && let Some(files) = self.prefetcher.files_to_upgrade(name)
+        {
+            retry.has_prefetched = true;
+            // Waiting for many locks while holding some could deadlock.
+            retry.pins.clear();
+            let prefetch = self.prefetcher.upgrade_together(&files);
+            let _ = self.ctx.with_deadline(deadline, LOCK_HOLDER, prefetch).await;
         }
     }
 

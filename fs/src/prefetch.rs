@@ -9,6 +9,7 @@ mod read_around;
 mod region;
 mod small_files;
 pub(crate) mod state;
+mod upgrades;
 
 use std::{sync::Arc, time::Duration};
 
@@ -31,8 +32,9 @@ use crate::{
 
 /// Inodes at most this far apart are locked with one span, which includes those between them.
 const MAX_LOCK_GAP: u64 = 32;
-/// How long to wait for prefetched locks that another mount holds.
-const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long to wait for prefetched locks that another mount holds. A holder that is only slow still
+/// releases them, and the next batch finds them free.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long to spend on prefetching a directory tree.
 const TREE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The most directory entries that are examined for a prefetch, and the most inodes in it once the
@@ -431,20 +433,29 @@ impl Prefetcher {
     }
 
     /// Requests the locks that other mounts hold, with one request for each span of at least
-    /// `min_span` locks. The requests are concurrent, so the holder flushes once. Some may time
-    /// out.
+    /// `min_span` locks.
     async fn request_contended_locks(&self, inos: &[InodeNo], mode: Mode, min_span: u64) {
         let mut missing = locks_of(inos);
         self.retain_missing(&mut missing, mode);
+        let mut spans = covering_spans(&missing, MAX_LOCK_GAP);
+        spans.retain(|span| span.end().0 - span.start().0 >= min_span);
+        self.request_spans(spans, mode).await;
+    }
+
+    /// The requests are concurrent, so the holder flushes once. Some may time out. None goes to a
+    /// silent holder, which would lose its session for locks that may never be used.
+    async fn request_spans(&self, spans: Vec<Span>, mode: Mode) {
+        if spans.is_empty() {
+            return;
+        }
+        let spans = self.ctx.locks.without_silent_holders(spans, mode).await;
         let deadline = self.ctx.world.clock.now() + LOCK_TIMEOUT;
         let request = |span: Span| async move {
             // The pin is dropped at once, because holding it while waiting for other locks could
             // deadlock.
             let _ = self.ctx.world.until(deadline, self.ctx.acquire(span, mode)).await;
         };
-        let missing = covering_spans(&missing, MAX_LOCK_GAP).into_iter();
-        let missing = missing.filter(|span| span.end().0 - span.start().0 >= min_span);
-        stream::iter(missing).for_each_concurrent(None, request).await;
+        stream::iter(spans).for_each_concurrent(None, request).await;
     }
 }
 

@@ -3,6 +3,7 @@
 //! `peer` carries the requests between mounts.
 
 pub(crate) mod appends;
+mod guesses;
 mod loans;
 pub(crate) mod message;
 mod peer;

@@ -179,6 +179,9 @@ impl<'a> Tx<'a> {
         self.used_locks.push((name, mode));
         if self.is_held(name, mode) {
             self.state.turns.on_use(name);
+            if let Some(ino) = InodeNo::of_lock(name).filter(|_| mode == Mode::Exclusive) {
+                self.state.prefetch.upgrades.on_use(ino, || self.ctx.world.clock.now());
+            }
             return Ok(());
         }
         if let Some(outcome) = self.hold_by_loan(name, mode) {

@@ -2,12 +2,13 @@
 
 mod debt;
 pub(crate) mod random_reads;
+mod upgrades;
 
 use std::{collections::BTreeSet, time::Duration};
 
 use world::Time;
 
-use self::{debt::Debt, random_reads::RandomReads};
+use self::{debt::Debt, random_reads::RandomReads, upgrades::Upgrades};
 use crate::layout::geometry::{InodeNo, SegmentNo};
 
 /// The most inodes that are prefetched after one miss.
@@ -26,6 +27,8 @@ pub(crate) struct Prefetch {
     pub entry_locks: MissTracker,
     /// Missing locks of open files.
     pub open_file_locks: MissTracker,
+    /// Shared locks that a change needs exclusively.
+    pub upgrades: Upgrades,
     /// Inodes and directory pages that were not cached.
     pub metadata: MissTracker,
     /// Small files whose data was not cached.

@@ -4,7 +4,7 @@
 //! | Situation | Alternative to moving the lock | Decided by |
 //! |---|---|---|
 //! | A reader lacks the lock | a loan | [`Policy::should_borrow`], [`Policy::may_request_loan`] |
-//! | The holder refuses a loan | the exclusive lock at once | [`Policy::note_refused_loan`] |
+//! | A reader will change the directory next | the exclusive lock at once | [`super::Sharing::guess_change`] |
 //! | The holder is asked for a loan | a loan | [`Policy::may_lend`] |
 //! | An appender lacks the lock | a forwarded append | [`Policy::append_request`] |
 //! | The holder gets a record | a forwarded append | [`Policy::may_append_for_peer`] |
@@ -58,12 +58,6 @@ impl Policy {
     /// Whether an operation may send its request for a loan with this number, counted from 1.
     pub(crate) const fn may_request_loan(number: u32) -> bool {
         number <= MAX_REQUESTS
-    }
-
-    /// Notes that a reader needs the lock of `ino` from its exclusive holder. Returns whether it should ask for
-    /// the exclusive one. A lookup precedes each change of a directory, and an upgrade would take a second revocation.
-    pub(super) fn note_refused_loan(&self, ino: InodeNo) -> bool {
-        self.ctx.state.lock().changed_directories.note_miss(ino)
     }
 
     /// Whether the state of the file `ino` lets this mount append a record for another one.

@@ -39,6 +39,9 @@ impl State {
             self.contention.record_revocation(ino, now);
         }
         self.prefetch.entry_locks.reset();
+        if let Some(inodes) = inodes_in(span) {
+            self.prefetch.upgrades.on_revocation(inodes);
+        }
         self.borrowed.end_streak();
         if self.open_files.any_open_in(span) {
             self.prefetch.open_file_locks.reset();

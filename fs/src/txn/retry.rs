@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use async_trait::async_trait;
 use lockservice::{Mode, Name, Pin};
+use tokio::sync::oneshot;
 use world::Time;
 
 use crate::{
@@ -40,6 +41,10 @@ pub(crate) struct RetryState<'a> {
     pub pins: BTreeMap<Name, (Mode, Pin)>,
     /// The operation has prefetched locks. It does so at most once.
     pub has_prefetched: bool,
+    /// The inode that the operation has last lacked for reading, so that it counts as one miss.
+    pub missed: Option<InodeNo>,
+    /// Dropped when the operation ends, if it has guessed that a change follows.
+    pub guess: Option<oneshot::Sender<()>>,
     /// The throttle has admitted this write.
     pub admitted: bool,
     /// The operation has waited for a read from the disk.

@@ -1,14 +1,14 @@
-//! The cost of a directory that two mounts change in turns, in simulated time.
+//! The cost of a directory that several mounts change in turns, in simulated time.
 
 use std::time::Duration;
 
 use blockstore::testing::MemoryDisk;
 use fs::InodeNo;
-use futures_util::future::join;
+use futures_util::future::{join, join_all};
 use lockservice::{Locks, Mode};
 use world::{World, testing::simulate};
 
-use crate::common::{Mount, ROOT, Volume, close};
+use crate::common::{Mount, ROOT, Rng, Volume, close};
 
 /// Fills a directory with `count` names, and writes it to the disk.
 async fn large_directory(world: &World, count: u32) -> (Volume, InodeNo) {
@@ -46,6 +46,60 @@ fn lock_moves_once_for_each_create() {
         assert!(moves <= 110, "{moves} revocations for 100 creates");
         let [a, b] = mounts;
         close(volume, a, b).await;
+    });
+}
+
+#[test]
+fn lock_moves_about_once_for_each_create_among_many_mounts() {
+    const MOUNTS: u64 = 16;
+    const FILES: u64 = 20;
+    // The time between the kernel's requests, which grows with the machine's load.
+    for (pause, has_loans) in [(0, true), (1, true), (5, true), (1, false)] {
+        simulate(|world| async move {
+            let (volume, dir) = large_directory(&world, 10).await;
+            let mut mounts = Vec::new();
+            for number in 0..MOUNTS {
+                let mount = match has_loans {
+                    true => volume.mount().await,
+                    false => volume.mount_without_loans().await,
+                };
+                mount.file(ROOT, &format!("own-{number}"), b"").await;
+                mounts.push(mount);
+            }
+            let revocations = || mounts.iter().map(|it| it.fs.stats().revocations).sum::<u64>();
+            let sleep = |millis| world.clock.sleep(Duration::from_millis(millis));
+            let job = async |(index, mount): (usize, &Mount)| {
+                let mut rng = Rng::new(index as u64);
+                for name in (0..FILES).map(|number| format!("{index}-{number}")) {
+                    sleep(25 + rng.below(50)).await;
+                    mount.fs.getattr(dir).await.unwrap();
+                    sleep(pause).await;
+                    assert!(mount.find(dir, &name).await.is_none());
+                    sleep(pause).await;
+                    mount.file(dir, &name, b"content").await;
+                }
+            };
+            let before = revocations();
+            join_all(mounts.iter().enumerate().map(job)).await;
+            let moves = revocations() - before;
+            assert!(moves <= MOUNTS * FILES * 3 / 2, "{moves} moves, with pauses of {pause} ms");
+        });
+    }
+}
+
+#[test]
+fn unused_guess_leaves_no_exclusive_lock() {
+    simulate(|world| async move {
+        let (volume, dir) = large_directory(&world, 10).await;
+        let mounts = [volume.mount().await, volume.mount().await];
+        for number in 0..10 {
+            create(&mounts[number % 2], dir, &number.to_string()).await;
+        }
+        world.clock.sleep(Duration::from_secs(1)).await;
+        mounts[1].fs.sync().await.unwrap();
+        mounts[0].fs.getattr(dir).await.unwrap();
+        world.clock.sleep(Duration::from_secs(1)).await;
+        assert!(mounts[0].clerk.held(dir.lock(), Mode::Exclusive).is_none());
     });
 }
 

@@ -9,6 +9,7 @@
 mod advisory;
 mod appends;
 mod cache_limit;
+mod changing_walks;
 mod coherence;
 mod common;
 mod conditional;

@@ -1,6 +1,5 @@
 //! The waits of an operation for loans and recalls.
 
-use lockservice::Mode;
 use world::Time;
 
 use crate::{
@@ -23,7 +22,7 @@ impl Sharing {
         entry: Option<Found>,
         retry: &mut RetryState<'_>,
     ) -> Result<(), Error> {
-        let RetryState { loans: retry, wanted, .. } = retry;
+        let retry = &mut retry.loans;
         retry.requests += 1;
         // The lender of the directory can send the entries that follow as well.
         let (target, want) = match entry.filter(|_| !retry.has_asked_directory) {
@@ -37,9 +36,6 @@ impl Sharing {
             (None, borrowing) => *borrowing = None,
             (Some(answer), Some(borrowing)) if answer != Answer::Lent && target == ino => {
                 borrowing.refused.push(ino);
-                if answer != Answer::NoHolder && self.policy.note_refused_loan(ino) {
-                    wanted.insert(ino.lock(), Mode::Exclusive);
-                }
             }
             (Some(_), _) => {}
         }

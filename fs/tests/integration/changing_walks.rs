@@ -1,0 +1,123 @@
+//! Walks that change another mount's files by their inode numbers, as `chmod -R` and `cp -al` do.
+
+use std::time::Duration;
+
+use blockstore::testing::MemoryDisk;
+use fs::{InodeNo, SetAttributes};
+use lockservice::{Locks as _, Mode, Service as _, Span, testing::LocalLocks};
+use world::{Time, World, testing::simulate};
+
+use crate::common::{Mount, ROOT, Volume, close};
+
+const FILES: u64 = 1000;
+
+/// A volume whose first mount has written a tree, with `width` files in each directory.
+async fn tree(world: &World, width: u64) -> (Volume, Mount, Vec<InodeNo>) {
+    let volume = Volume::in_world(world.clone(), MemoryDisk::new()).await;
+    let creator = volume.mount().await;
+    let top = creator.dir(ROOT, "top").await;
+    let mut directories = Vec::new();
+    for number in 0..FILES / width {
+        directories.push(creator.dir(top, &number.to_string()).await);
+        for file in 0..width {
+            creator.file(directories[number as usize], &file.to_string(), b"some").await;
+        }
+    }
+    creator.fs.sync().await.unwrap();
+    (volume, creator, directories)
+}
+
+/// Looks up the files of `dir`, in the order of its listing.
+async fn files_in(mount: &Mount, dir: InodeNo) -> Vec<InodeNo> {
+    let mut files = Vec::new();
+    for name in mount.fs.readdir(dir, 0, 2000, false).await.unwrap() {
+        let name = std::str::from_utf8(&name.name).unwrap().to_owned();
+        if !name.starts_with('.') {
+            files.push(mount.find(dir, &name).await.unwrap().attributes.ino);
+        }
+    }
+    files
+}
+
+async fn chmod(mount: &Mount, file: InodeNo) {
+    let set = SetAttributes { mode: Some(0o600), ..SetAttributes::default() };
+    mount.fs.setattr(file, set).await.unwrap();
+}
+
+#[test]
+fn locks_move_in_batches() {
+    for (width, links) in [(5, false), (50, false), (50, true), (FILES, false)] {
+        simulate(|world| async move {
+            let (volume, creator, directories) = tree(&world, width).await;
+            let walker = volume.mount().await;
+            let target = walker.dir(ROOT, "target").await;
+            let before = creator.fs.stats().revocations;
+            let top = walker.find(ROOT, "top").await.unwrap().attributes.ino;
+            for number in 0..directories.len() {
+                let dir = walker.find(top, &number.to_string()).await.unwrap().attributes.ino;
+                for file in files_in(&walker, dir).await {
+                    match links {
+                        true => drop(
+                            walker
+                                .fs
+                                .link(file, target, &file.0.to_string().into_bytes())
+                                .await
+                                .unwrap(),
+                        ),
+                        false => chmod(&walker, file).await,
+                    }
+                }
+            }
+            let moves = creator.fs.stats().revocations - before;
+            assert!(moves <= FILES / 5, "{moves} revocations, with directories of {width}");
+            close(volume, creator, walker).await;
+        });
+    }
+}
+
+#[test]
+fn batch_leaves_a_silent_holder_alone() {
+    const LEASE: Duration = Duration::from_secs(30);
+    simulate(|world| async move {
+        let mut volume = Volume::in_world(world.clone(), MemoryDisk::new()).await;
+        volume.locks = LocalLocks::with_lease(world.clone(), LEASE);
+        let creator = volume.mount().await;
+        let dir = creator.dir(ROOT, "dir").await;
+        let mut files = Vec::new();
+        for number in 0..100 {
+            files.push(creator.file(dir, &number.to_string(), b"").await);
+        }
+        let silent = volume.locks.open("silent").await.unwrap();
+        silent.outlast_outages(10 * LEASE);
+        let lock = Span::one(files.remove(50).lock());
+        drop(silent.acquire(lock, lock, Mode::Exclusive).await.unwrap());
+        world.clock.sleep(Duration::from_secs(1)).await;
+        silent.abandon();
+        world.clock.sleep(2 * LEASE).await;
+        let (walker, started) = (volume.mount().await, world.clock.now());
+        for name in (0..100).filter(|number| *number != 50) {
+            walker.fs.unlink(dir, name.to_string().as_bytes()).await.unwrap();
+        }
+        assert!(world.clock.now().since(started) < Duration::from_secs(1));
+        world.clock.sleep(LEASE).await;
+        let sessions = volume.locks.server().sessions(Time::NEVER).await.unwrap();
+        assert!(sessions.iter().any(|it| it.session == silent.session() && it.is_silent()));
+    });
+}
+
+#[test]
+fn batches_follow_the_locks_that_were_used() {
+    simulate(|world| async move {
+        let (volume, _creator, directories) = tree(&world, FILES).await;
+        let walker = volume.mount().await;
+        let mut files = files_in(&walker, directories[0]).await;
+        files.sort_unstable();
+        let is_taken = |file: &&InodeNo| walker.clerk.held(file.lock(), Mode::Exclusive).is_some();
+        for (used, file) in files.iter().step_by(100).enumerate() {
+            chmod(&walker, *file).await;
+            let taken = files.iter().filter(is_taken).count();
+            assert!(taken <= 1 + 17 * used, "{taken} locks for {} files", used + 1);
+            world.clock.sleep(Duration::from_millis(10)).await;
+        }
+    });
+}
