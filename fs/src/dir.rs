@@ -167,8 +167,10 @@ impl Tx<'_> {
         if !self.directory_mut(at, dir.lock())?.remove(hash, name) {
             return Err(Error::NotFound.into());
         }
+        let now = self.now();
         let inode = self.inode_mut(dir)?;
         inode.size = inode.size.saturating_sub(1);
+        inode.note_removal(now);
         self.state.changed_directories.add(dir, self.ctx.world.clock.now());
         Ok(())
     }
@@ -184,6 +186,8 @@ impl Tx<'_> {
         let hash = self.hash(name);
         let (_, at) = self.leaf(dir, hash)?.ok_or(Error::NotFound)?;
         if self.directory_mut(at, dir.lock())?.replace(hash, name, ino, kind) {
+            let now = self.now();
+            self.inode_mut(dir)?.note_removal(now);
             self.state.lent.newest_entry = Some((dir, hash));
             Ok(())
         } else {

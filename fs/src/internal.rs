@@ -16,6 +16,7 @@ pub use crate::{
         Changes, SETGID, SETUID, STICKY,
         acl::acl_of_mode,
         lookup::{add_reference, cache_limit, expecting, kept_file, release_kept},
+        removal_stamp::{RemovalStamp, locked_removal_stamp, removal_stamp},
         sync::is_saved,
         xattr::is_supported_xattr,
     },

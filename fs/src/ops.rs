@@ -18,6 +18,7 @@ mod outage;
 mod readdir;
 mod reconnect;
 mod released;
+pub(crate) mod removal_stamp;
 mod remove;
 mod rename;
 mod replica;
@@ -156,7 +157,8 @@ impl Tx<'_> {
     fn update_directory_times(&mut self, dir: InodeNo) -> Result<(), Stop> {
         let now = self.now();
         let inode = self.inode_mut(dir)?;
-        (inode.mtime, inode.ctime) = (now, now);
+        inode.mtime = now;
+        inode.set_ctime(now, now);
         Ok(())
     }
 

@@ -69,6 +69,11 @@ bugs! {
         "a name stays cached after another mount has changed it",
         Test("changed_names_are_seen_at_once")
     ),
+    RemovalStampIgnored(
+        "removal-stamp-ignored",
+        "a verification compares only the suspects, although names were removed",
+        Test("no_change_hides_behind_the_removal_stamp")
+    ),
     RevokedFileKeepsName(
         "revoked-file-keeps-name",
         "a name keeps its long lifetime without the file's lock",

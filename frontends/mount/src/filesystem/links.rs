@@ -41,7 +41,7 @@ impl MountedFs {
             Changes(&fs).rename_inodes((old, from.1), (new, to.1), mode).await
         };
         let inodes = self.guarded_change(Change::Removal, &[from.0, to.0], rename).await?;
-        self.replies.names.lock().renamed(from, to, flags.exchange, self.world.clock.now());
+        self.replies.name_moved(from, to, flags.exchange);
         if let Some((source, target)) = inodes {
             self.note_moved(ino_out(source), from, to);
             if let Some(target) = target.filter(|_| flags.exchange) {
@@ -71,7 +71,7 @@ impl MountedFs {
         };
         self.guarded_change(Change::Removal, &[from.0, to.0], rename).await?;
         // The kernel drops its entry for the old name, as after any rename.
-        self.replies.names.lock().renamed(from, to, false, self.world.clock.now());
+        self.replies.name_moved(from, to, false);
         Ok(())
     }
 }

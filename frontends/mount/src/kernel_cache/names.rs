@@ -5,6 +5,10 @@
 //! resolves any name in the directory, and that request compares the recorded names with the
 //! directory and removes the ones that changed (`docs/internals/kernel-caches.md#names`).
 //!
+//! Comparing every name would make a new file in a large directory cost seconds. So while the
+//! directory's [`RemovalStamp`] is unchanged, only the *suspects* are compared: the absent names, and
+//! the names that were not recorded under the directory's lock.
+//!
 //! Invariant: every name that the kernel may still trust has a record with its target and a
 //! deadline. A name that cannot be recorded gets a lifetime of zero. Time is an argument.
 
@@ -18,12 +22,16 @@ use std::{
     time::Duration,
 };
 
-use fs::{InodeNo, internal::FileId};
+use fs::{
+    InodeNo,
+    internal::{FileId, RemovalStamp},
+};
 use fuse::{Ino, Kind};
 use smallvec::SmallVec;
 use world::Time;
 
 use crate::{
+    bug::InternalBug,
     convert::kind_out,
     kernel_cache::timing::{CONTENTION_PERIOD, NAME_RETENTION, REPLY_DELAY},
     saved::{SavedDirectory, SavedName},
@@ -33,14 +41,13 @@ use crate::{
 /// removed has timed out by then.
 pub(crate) const SHORT_LIFETIME: Duration = Duration::from_secs(3);
 /// After two revocations within this time, a directory caches no further names of files for as long.
-/// Each revocation makes the mount verify all cached names.
+/// Each revocation makes the mount verify all names that came from loans.
 const BUSY_PERIOD: Duration = Duration::from_millis(200);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a sweep visits records that are not due, to find those of forgotten inodes.
 const VISIT_INTERVAL: Duration = Duration::from_secs(30);
-/// After this many verifications, a directory's long lifetimes are ended. Each verification
-/// compares all its names, so it would be slow for as long as those last.
-const MAX_VERIFICATIONS: u32 = 4;
+/// After a verification has compared more names, the directory caches none while it keeps changing.
+const MAX_COMPARED: usize = 4096;
 /// Long lifetimes are given while the records take less than the cache size divided by this value.
 const CACHE_DIVISOR: u64 = 16;
 /// The further records for short lifetimes. Names of directories may use as many again.
@@ -93,6 +100,15 @@ pub(crate) struct Record {
 }
 
 impl Record {
+    fn is_long(&self, now: Time) -> bool {
+        self.deadline > now + SHORT_LIFETIME + REPLY_DELAY
+    }
+
+    /// Whether the kernel has applied the reply. One that it applies late would undo an expiry.
+    fn is_settled(&self, now: Time) -> bool {
+        now >= self.replied + SHORT_LIFETIME + NAME_RETENTION
+    }
+
     fn save(&self, name: &[u8]) -> SavedName {
         let (ino, generation, file_type) = match self.target {
             Target::Absent => (0, 0, 0),
@@ -126,6 +142,8 @@ pub(crate) struct Reply<'a> {
     pub(crate) lease: Duration,
     /// The long lifetime, if the name may have one.
     pub(crate) long: Option<Duration>,
+    /// The directory's stamp, if this mount holds its lock.
+    pub(crate) stamp: Option<RemovalStamp>,
 }
 
 /// Most names are stored inline. An allocation for each would outlive the cached data around it, and
@@ -135,15 +153,24 @@ pub(crate) type Name = SmallVec<[u8; 40]>;
 /// Some names of one directory.
 pub(crate) type Records = Vec<(Name, Record)>;
 
-/// The names of an unverified directory at one moment.
-pub(crate) struct Snapshot {
-    pub(crate) names: Records,
-    revision: u64,
+/// Identifies the event that has last made a directory unverified.
+#[derive(Clone, Copy)]
+pub(crate) struct Revision(u64);
+
+/// The result of comparing some of a directory's records with the directory.
+#[derive(Default)]
+pub(crate) struct Compared {
+    pub(crate) changed: Records,
+    pub(crate) unchanged: Records,
 }
 
 #[derive(Default)]
 struct Directory {
     names: BTreeMap<Name, Record>,
+    /// Contains the keys of `names` for which `stamp` proves nothing.
+    suspects: BTreeSet<Name>,
+    /// The directory had all other `names` when it had this stamp.
+    stamp: Option<RemovalStamp>,
     /// Set while `names` may differ from the directory: the table's revision at that event.
     unverified: Option<u64>,
     revoked: Option<Time>,
@@ -153,8 +180,6 @@ struct Directory {
     busy_until: Time,
     /// When a sweep must visit `names`.
     next_visit: Time,
-    /// The verifications since the long lifetimes were last ended.
-    verifications: u32,
     verification: Verification,
 }
 
@@ -204,6 +229,10 @@ impl Names {
         if overtaken || directory.unverified.is_some() {
             return Duration::ZERO;
         }
+        directory.stamp = reply.stamp.or(directory.stamp);
+        // The names of snapshots are in no directory.
+        let is_suspect = reply.stamp.is_none()
+            || reply.target.entry().is_none_or(|(ino, _)| ino.is_in_snapshots());
         let lifetime = directory.lifetime(&reply, self.records < self.long_limit, now);
         self.may_have_long |= lifetime > SHORT_LIFETIME;
         let mut record =
@@ -211,6 +240,7 @@ impl Names {
         if let Some(known) = directory.names.get_mut(reply.name) {
             record.deadline = record.deadline.max(known.deadline);
             *known = record;
+            directory.set_suspect(reply.name, is_suspect);
             return lifetime;
         }
         // Every path walk needs the names of directories, so a scan of files must not displace
@@ -221,6 +251,7 @@ impl Names {
             return Duration::ZERO;
         }
         directory.insert(reply.name, record);
+        directory.set_suspect(reply.name, is_suspect);
         self.records += 1;
         lifetime
     }
@@ -234,6 +265,14 @@ impl Names {
     pub(crate) fn modified(&mut self, directory: Ino, now: Time) {
         let modified = &mut self.directories.entry(directory.0).or_default().modified;
         *modified = Some(now).max(*modified);
+    }
+
+    /// Notes the `stamp` that a removal or a rename by this mount has given `directory`.
+    pub(crate) fn stamped(&mut self, directory: Ino, stamp: Option<RemovalStamp>) {
+        let verified = self.directories.get_mut(&directory.0).filter(|it| it.unverified.is_none());
+        if let Some(directory) = verified {
+            directory.stamp = stamp.or(directory.stamp);
+        }
     }
 
     /// Notes that this mount removed a name, which the kernel then drops by itself.
@@ -252,7 +291,7 @@ impl Names {
         exchange: bool,
         now: Time,
     ) {
-        let is_suspect = self.is_unverified(from.0) || self.is_unverified(to.0);
+        let is_unverified = self.is_unverified(from.0) || self.is_unverified(to.0);
         let source = self.removed(from, now);
         let target = self.removed(to, now).filter(|_| exchange);
         for ((directory, name), record) in [(to, source), (from, target)] {
@@ -261,9 +300,10 @@ impl Names {
             record.deadline = record.deadline.max(now + SHORT_LIFETIME + REPLY_DELAY);
             let directory = self.directories.entry(directory.0).or_default();
             directory.insert(name, record);
+            directory.set_suspect(name, true);
             self.records += 1;
             // The rename invalidates the attributes of both directories in the kernel.
-            if is_suspect {
+            if is_unverified {
                 self.revision += 1;
                 directory.unverified = Some(self.revision);
             }
@@ -289,6 +329,8 @@ impl Names {
         self.all_revoked = Some(now);
         for directory in self.directories.values_mut() {
             directory.unverified = Some(self.revision);
+            // This mount's own changes may be lost.
+            directory.stamp = None;
         }
     }
 
@@ -315,34 +357,45 @@ impl Names {
         directory.unverified.map(|_| Arc::clone(&directory.verification))
     }
 
-    /// The names to compare with `directory`; `None` if it needs no verification.
-    pub(crate) fn snapshot(&self, directory: Ino) -> Option<Snapshot> {
-        let directory = self.directories.get(&directory.0)?;
-        let revision = directory.unverified?;
-        let names = directory.names.iter().map(|(name, record)| (name.clone(), *record));
-        Some(Snapshot { names: names.collect(), revision })
+    /// Begins a verification; `None` if `directory` needs none. Call this before reading the directory.
+    pub(crate) fn revision(&self, directory: Ino) -> Option<Revision> {
+        self.directories.get(&directory.0)?.unverified.map(Revision)
     }
 
-    /// Ends a verification. `changed` is the snapshot reduced to the names that had changed, all of
-    /// which the kernel has dropped by now. Returns the unchanged names that it should expire.
-    pub(crate) fn verified(&mut self, directory: Ino, changed: &Snapshot, now: Time) -> Records {
+    /// The names to compare with `directory`, which now has `stamp`.
+    pub(crate) fn to_compare(&self, directory: Ino, stamp: Option<RemovalStamp>) -> Records {
+        let Some(directory) = self.directories.get(&directory.0) else { return Vec::new() };
+        let copy = |(name, record): (&Name, &Record)| (name.clone(), *record);
+        let has_removals = stamp.is_none() || stamp != directory.stamp;
+        if has_removals && !InternalBug::RemovalStampIgnored.is_enabled() {
+            return directory.names.iter().map(copy).collect();
+        }
+        let suspects = directory.suspects.iter();
+        suspects.filter_map(|name| directory.names.get_key_value(name)).map(copy).collect()
+    }
+
+    /// Ends a verification, after the kernel has dropped the changed names. Returns the unchanged names
+    /// that it should expire: with their long lifetimes, they would be compared again and again.
+    pub(crate) fn verified(
+        &mut self,
+        directory: Ino,
+        Revision(revision): Revision,
+        Compared { changed, mut unchanged }: Compared,
+        now: Time,
+    ) -> Records {
         let Some(directory) = self.directories.get_mut(&directory.0) else { return Vec::new() };
-        if !changed.names.is_empty() {
+        if !changed.is_empty() || unchanged.len() > MAX_COMPARED {
             directory.contended_until = now + CONTENTION_PERIOD;
         }
-        for (name, dropped) in &changed.names {
+        for (name, dropped) in &changed {
             // A rename may have moved another record to the name meanwhile.
             if directory.names.get(name) == Some(dropped) {
                 directory.names.remove(name);
             }
         }
-        directory.unverified.take_if(|revision| *revision == changed.revision);
-        directory.verifications = (directory.verifications + 1) % MAX_VERIFICATIONS;
-        if directory.verifications > 0 {
-            return Vec::new();
-        }
-        // A reply that the kernel applies late would undo the expiry.
-        directory.long_names(now, |record| now >= record.replied + SHORT_LIFETIME + NAME_RETENTION)
+        directory.unverified.take_if(|latest| *latest == revision);
+        unchanged.retain(|(_, record)| record.is_long(now) && record.is_settled(now));
+        unchanged
     }
 
     /// The names that have a long lifetime, by directory.
@@ -368,7 +421,13 @@ impl Names {
     pub(crate) fn expired(&mut self, directory: Ino, names: &Records, now: Time) {
         let Some(directory) = self.directories.get_mut(&directory.0) else { return };
         for (name, record) in names {
-            if directory.names.get(name) == Some(record) {
+            if directory.names.get(name) != Some(record) {
+                continue;
+            }
+            // A record outlives its name only to notice a change, which would make the directory contended.
+            if record.is_settled(now) && now + NAME_RETENTION <= directory.contended_until {
+                directory.names.remove(name);
+            } else {
                 directory.insert(name, Record { deadline: now, ..*record });
             }
         }
@@ -392,6 +451,7 @@ impl Names {
             let names = saved.names.iter().map(|it| (it.name[..].into(), Record::restore(it)));
             let directory = Directory {
                 names: names.collect(),
+                suspects: saved.names.iter().map(|it| it.name[..].into()).collect(),
                 unverified: saved.is_unverified.then_some(0),
                 modified: saved.modified.map(Time),
                 contended_until: Time(saved.contended_until),
@@ -417,6 +477,7 @@ impl Names {
                     Target::Inode(file, _) => is_referenced(Ino(file.ino.0)),
                     Target::Absent => true,
                 });
+                directory.suspects.retain(|name| directory.names.contains_key(name));
                 let ends = directory.names.values().map(|record| record.deadline + NAME_RETENTION);
                 directory.next_visit = ends.fold(now + VISIT_INTERVAL, Time::min);
             }
@@ -435,9 +496,16 @@ impl Directory {
         self.names.insert(name.into(), record);
     }
 
+    fn set_suspect(&mut self, name: &[u8], is_suspect: bool) {
+        if is_suspect {
+            self.suspects.insert(name.into());
+        } else {
+            self.suspects.remove(name);
+        }
+    }
+
     fn long_names(&self, now: Time, is_wanted: impl Fn(&Record) -> bool) -> Records {
-        let short = now + SHORT_LIFETIME + REPLY_DELAY;
-        let long = self.names.iter().filter(|it| it.1.deadline > short && is_wanted(it.1));
+        let long = self.names.iter().filter(|it| it.1.is_long(now) && is_wanted(it.1));
         long.map(|(name, record)| (name.clone(), *record)).collect()
     }
 

@@ -6,13 +6,14 @@ mod verify;
 
 use std::{sync::Arc, time::Duration};
 
+use fs::internal::RemovalStamp;
 use fuse::{Attributes, Entry, Ino, Result};
 use parking_lot::Mutex;
 use world::{Time, World};
 
 use self::own_calls::OwnerRefreshes;
 use crate::{
-    convert::{attributes_out, ino_out},
+    convert::{attributes_out, ino_in, ino_out},
     kernel_cache::{
         inodes::{LookupCounts, aliases::Aliases, known_rights::KnownRights},
         kernel::Kernel,
@@ -158,7 +159,27 @@ impl Replies {
     /// Notes that this mount has removed a name.
     pub(crate) fn name_removed(&self, name: (Ino, &[u8])) {
         self.names.lock().removed(name, self.world.clock.now());
+        self.note_own_removal(name.0);
         self.monitor.paths.lock().removed(name);
+    }
+
+    /// Notes that this mount has renamed `from`.
+    pub(crate) fn name_moved(&self, from: (Ino, &[u8]), to: (Ino, &[u8]), exchange: bool) {
+        self.names.lock().renamed(from, to, exchange, self.world.clock.now());
+        self.note_own_removal(from.0);
+        if to.0 != from.0 {
+            self.note_own_removal(to.0);
+        }
+    }
+
+    /// The kernel knows of this mount's removals, so those need no verification later.
+    fn note_own_removal(&self, directory: Ino) {
+        let stamp = self.locked_stamp(directory);
+        self.names.lock().stamped(directory, stamp);
+    }
+
+    fn locked_stamp(&self, directory: Ino) -> Option<RemovalStamp> {
+        fs::internal::locked_removal_stamp(&self.sessions.fs.read(), ino_in(directory))
     }
 
     /// How long the kernel may cache the name.
@@ -175,7 +196,8 @@ impl Replies {
         let lease = self.cache_lifetime(valid_until);
         let file = target.entry().filter(|_| !target.is_directory());
         let long = file.and_then(|(ino, _)| self.long_name_lifetime(directory, ino_out(ino)));
-        let reply = Reply { directory, name, target, received, lease, long };
+        let stamp = self.locked_stamp(directory);
+        let reply = Reply { directory, name, target, received, lease, long, stamp };
         self.names.lock().record(reply, self.world.clock.now())
     }
 

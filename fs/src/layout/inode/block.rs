@@ -15,7 +15,7 @@ use crate::layout::{
 const EXTENSION: std::ops::Range<usize> = FIRST_CLASS + 1..BODY;
 const ALLOCATION: usize = 140;
 const XATTR_OVERFLOW: usize = 144;
-/// The nanoseconds by which the ctime is ahead of [`InodeBlock::data_stamp`].
+/// The nanoseconds by which the ctime is ahead of a file's data stamp, or of a directory's removal stamp.
 const CTIME_LEAD: usize = 152;
 
 const NANOS_PER_SECOND: i128 = 1_000_000_000;
@@ -74,21 +74,42 @@ impl InodeBlock {
     /// Changes whenever the ctime does, except by [`Self::touch_attributes`]. Unlike the mtime, no
     /// program can set it back.
     pub(crate) fn data_stamp(&self) -> Timestamp {
-        let lead = get_i64(&self.extension, CTIME_LEAD - EXTENSION.start);
-        let stamp = nanos(self.ctime) - i128::from(lead);
+        let stamp = self.removal_stamp().map_or_else(|| self.stamp(), |_| nanos(self.ctime));
         Timestamp {
             seconds: stamp.div_euclid(NANOS_PER_SECOND) as i64,
             nanos: stamp.rem_euclid(NANOS_PER_SECOND) as u32,
         }
     }
 
-    /// Sets the ctime, and the data stamp of a regular file.
+    /// For a directory, a number that changes whenever one of its entries is removed or replaced.
+    /// Releases up to 0.5.0 change it with the ctime.
+    pub(crate) fn removal_stamp(&self) -> Option<i128> {
+        (self.file_type() == Some(FileType::Directory)).then(|| self.stamp())
+    }
+
+    /// Advances the removal stamp of a directory, even if the clock stands still or goes back.
+    pub(crate) fn note_removal(&mut self, now: Timestamp) {
+        self.set_stamp(nanos(now).max(self.stamp() + 1));
+    }
+
+    /// Sets the ctime, and the data stamp of a regular file. A directory keeps its removal stamp.
     pub(crate) fn set_ctime(&mut self, ctime: Timestamp, data_stamp: Timestamp) {
+        let is_regular = self.file_type() == Some(FileType::Regular);
+        let stamp = self.removal_stamp().or(is_regular.then(|| nanos(data_stamp)));
         self.ctime = ctime;
-        if self.file_type() == Some(FileType::Regular) {
-            let lead = i64::try_from(nanos(ctime) - nanos(data_stamp)).unwrap_or(0);
-            put_i64(&mut self.extension, CTIME_LEAD - EXTENSION.start, lead);
+        if let Some(stamp) = stamp {
+            self.set_stamp(stamp);
         }
+    }
+
+    /// The data stamp or the removal stamp, in nanoseconds.
+    fn stamp(&self) -> i128 {
+        nanos(self.ctime) - i128::from(get_i64(&self.extension, CTIME_LEAD - EXTENSION.start))
+    }
+
+    fn set_stamp(&mut self, stamp: i128) {
+        let lead = i64::try_from(nanos(self.ctime) - stamp).unwrap_or(0);
+        put_i64(&mut self.extension, CTIME_LEAD - EXTENSION.start, lead);
     }
 
     /// Sets the ctime for a change of the names or the permissions, which leaves the data as it is.

@@ -13,7 +13,15 @@ fn at(millis: u64) -> Time {
 
 fn reply(name: &[u8], received: u64) -> Reply<'_> {
     let lease = Duration::from_secs(20);
-    Reply { directory: DIR, name, target: FILE, received: at(received), lease, long: None }
+    Reply {
+        directory: DIR,
+        name,
+        target: FILE,
+        received: at(received),
+        lease,
+        long: None,
+        stamp: None,
+    }
 }
 
 fn look_up(names: &mut Names, name: &[u8], millis: u64) -> Duration {
@@ -21,7 +29,8 @@ fn look_up(names: &mut Names, name: &[u8], millis: u64) -> Duration {
 }
 
 fn cached(names: &Names, directory: Ino) -> Vec<Vec<u8>> {
-    names.snapshot(directory).unwrap().names.into_iter().map(|(name, _)| name.to_vec()).collect()
+    assert!(names.is_unverified(directory));
+    names.to_compare(directory, None).into_iter().map(|(name, _)| name.to_vec()).collect()
 }
 
 #[test]
@@ -59,14 +68,11 @@ fn revocation_restarts_verification() {
     look_up(&mut names, b"a", 0);
     names.revoked(DIR, at(1));
     assert_eq!(look_up(&mut names, b"b", 2), Duration::ZERO);
-    let mut snapshot = names.snapshot(DIR).unwrap();
-    snapshot.names.clear();
+    let revision = names.revision(DIR).unwrap();
     names.revoked(DIR, at(3));
-    names.verified(DIR, &snapshot, at(4));
+    names.verified(DIR, revision, Compared::default(), at(4));
     assert_eq!(cached(&names, DIR), [b"a"]);
-    let mut snapshot = names.snapshot(DIR).unwrap();
-    snapshot.names.clear();
-    names.verified(DIR, &snapshot, at(5));
+    names.verified(DIR, names.revision(DIR).unwrap(), Compared::default(), at(5));
     assert_eq!(look_up(&mut names, b"b", 300), SHORT_LIFETIME);
 }
 
@@ -75,8 +81,8 @@ fn contended_directory_caches_nothing() {
     let mut names = Names::new(0);
     look_up(&mut names, b"a", 0);
     names.revoked(DIR, at(1));
-    let changed = names.snapshot(DIR).unwrap();
-    names.verified(DIR, &changed, at(2));
+    let compared = Compared { changed: names.to_compare(DIR, None), unchanged: Vec::new() };
+    names.verified(DIR, names.revision(DIR).unwrap(), compared, at(2));
     names.revoked(DIR, at(9_000));
     assert_eq!(look_up(&mut names, b"a", 15_000), Duration::ZERO);
     assert_eq!(look_up(&mut names, b"a", 19_000), SHORT_LIFETIME);
@@ -118,9 +124,8 @@ fn look_up_long(names: &mut Names, name: &[u8], millis: u64) -> Duration {
 /// Revokes and verifies the directory, in which nothing has changed.
 fn verify(names: &mut Names, millis: u64) -> Records {
     names.revoked(DIR, at(millis));
-    let mut snapshot = names.snapshot(DIR).unwrap();
-    snapshot.names.clear();
-    names.verified(DIR, &snapshot, at(millis))
+    let compared = Compared { changed: Vec::new(), unchanged: names.to_compare(DIR, None) };
+    names.verified(DIR, names.revision(DIR).unwrap(), compared, at(millis))
 }
 
 #[test]
@@ -158,12 +163,12 @@ fn long_records_are_limited_and_end_with_their_inodes() {
 }
 
 #[test]
-fn often_verified_directory_loses_its_long_lifetimes() {
+fn compared_names_lose_their_long_lifetimes() {
     let mut names = Names::new(CAPACITY);
     for (name, millis) in [(b"a", 0), (b"b", 0), (b"c", 9_000)] {
         look_up_long(&mut names, name, millis);
     }
-    let due = (0..MAX_VERIFICATIONS).flat_map(|_| verify(&mut names, 10_000)).collect::<Records>();
+    let due = verify(&mut names, 10_000);
     assert_eq!(due.len(), 2, "the kernel may not have applied the reply for `c` yet");
     look_up_long(&mut names, b"b", 13_000);
     names.expired(DIR, &due, at(13_000));

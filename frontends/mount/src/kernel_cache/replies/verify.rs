@@ -5,13 +5,14 @@ use std::{future::pending, sync::Arc, time::Duration};
 
 use fs::{
     Fs,
-    internal::{FileError, FileId},
+    internal::{FileError, FileId, removal_stamp},
 };
 use fuse::{
     Attributes, Entry, Errno, Ino, Result, StaleName,
     internal::{Route, WalkedInode},
 };
 use metrics::waits::Cause;
+use tokio::sync::oneshot;
 use world::Wall;
 
 use super::Replies;
@@ -20,7 +21,7 @@ use crate::{
     convert::{ino_in, ino_out, kind_out},
     kernel_cache::{
         lifetimes::Expiry,
-        names::{Record, Records, SHORT_LIFETIME, Snapshot, Target, Verification},
+        names::{Compared, Record, Records, SHORT_LIFETIME, Target, Verification},
         timing::REPLY_DELAY,
     },
 };
@@ -58,13 +59,13 @@ impl Replies {
         let clock = &self.world.clock;
         let arrived = clock.now();
         let mut failed_at = verification.lock().await;
-        let Some(mut snapshot) = self.names.lock().snapshot(directory) else { return Ok(()) };
+        let Some(revision) = self.names.lock().revision(directory) else { return Ok(()) };
         if *failed_at > arrived {
             return Err(Errno::STALE);
         }
-        self.keep_changed(directory, &mut snapshot).await?;
+        let compared = self.compare(directory).await?;
         let started = clock.now();
-        let is_removed = self.remove_names(directory, &snapshot.names).await;
+        let is_removed = self.remove_names(directory, &compared.changed).await;
         metrics::waits::record(Cause::Kernel, clock.now().since(started), None);
         if !is_removed {
             // One of the waiting calls holds the lock. Those with a path start over by themselves.
@@ -72,24 +73,38 @@ impl Replies {
             *failed_at = clock.now();
             return Err(Errno::STALE);
         }
-        let unchanged = self.names.lock().verified(directory, &snapshot, clock.now());
-        if let Some(notifier) =
-            self.kernel.notifier.get().cloned().filter(|_| !unchanged.is_empty())
-        {
-            let (world, names) = (self.world.clone(), Arc::clone(&self.names));
-            let deadline = clock.now() + SHORT_LIFETIME;
-            self.world.spawn("expire names", async move {
-                let expiry = Expiry { world: &world, notifier: &notifier, names: &names };
-                // After a timeout the names keep their records.
-                let _ = expiry.expire(directory, unchanged, deadline).await;
-            });
-        }
+        let unchanged = self.names.lock().verified(directory, revision, compared, clock.now());
+        self.expire_names(directory, unchanged).await;
         Ok(())
     }
 
-    /// Reduces `snapshot` to the names that now resolve differently.
-    async fn keep_changed(&self, directory: Ino, snapshot: &mut Snapshot) -> Result<()> {
-        for (name, record) in std::mem::take(&mut snapshot.names) {
+    /// Expires `records`, so that the next verification need not compare them. Returns early if the
+    /// notification is blocked.
+    async fn expire_names(&self, directory: Ino, records: Records) {
+        let notifier = self.kernel.notifier.get().cloned().filter(|_| !records.is_empty());
+        let Some(notifier) = notifier else { return };
+        let (world, names) = (self.world.clone(), Arc::clone(&self.names));
+        let now = world.clock.now();
+        let blocked_at = now + NOTIFICATION_TIME + TIME_PER_NAME * records.len() as u32;
+        let deadline = now + self.kernel.invalidate_timeout;
+        let (running, has_ended) = oneshot::channel::<()>();
+        self.world.spawn("expire names", async move {
+            let expiry = Expiry { world: &world, notifier: &notifier, names: &names };
+            // After a timeout the names keep their records.
+            let _ = expiry.expire(directory, records, deadline).await;
+            drop(running);
+        });
+        let _ = self.world.until(blocked_at, has_ended).await;
+    }
+
+    /// Compares the names that may have changed with the directory.
+    async fn compare(&self, directory: Ino) -> Result<Compared> {
+        let read = |fs: Arc<Fs>| async move { removal_stamp(&fs, ino_in(directory)).await };
+        // An error recurs for the names.
+        let stamp = self.sessions.retry(&[], read).await.ok().flatten();
+        let records = self.names.lock().to_compare(directory, stamp);
+        let mut compared = Compared::default();
+        for (name, record) in records {
             let looked_up = &*name;
             let resolve =
                 |fs: Arc<Fs>| async move { fs.resolve_name(ino_in(directory), looked_up).await };
@@ -101,10 +116,12 @@ impl Replies {
             // The generation would need the file's lock. Each request on the file compares it instead.
             let current = found.map(|(ino, kind)| (ino, kind_out(kind)));
             if current != record.target.entry() && !InternalBug::ChangedNameKept.is_enabled() {
-                snapshot.names.push((name, record));
+                compared.changed.push((name, record));
+            } else {
+                compared.unchanged.push((name, record));
             }
         }
-        Ok(())
+        Ok(compared)
     }
 
     /// Returns whether the kernel has stopped trusting the `changed` names: through a notification,

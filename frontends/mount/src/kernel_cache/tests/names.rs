@@ -3,10 +3,16 @@
 use fs::{InodeNo, RenameMode, SetAttributes, permissions::ACCESS_ACL};
 use fuse::{Errno, FileSystem as _, Ino, OpenFlags, Process, XattrMode};
 use tokio::join;
-use world::internal::testing::{sleep, virtual_time};
+use world::{
+    Time,
+    internal::testing::{sleep, virtual_time},
+};
 
 use super::{Machines, NAME, OWNER, after, model::Stalls, pause};
-use crate::kernel_cache::{kernel::Connection as _, names::SHORT_LIFETIME};
+use crate::kernel_cache::{
+    kernel::Connection as _,
+    names::{Names, Reply, SHORT_LIFETIME, Target},
+};
 
 const NEW_OWNER: u32 = 8;
 
@@ -27,6 +33,140 @@ async fn changed_names_are_seen_at_once() {
         .unwrap();
     assert_eq!(it.kernel.resolve(NAME).await, None);
     assert_eq!(it.kernel.resolve(b"new").await, Some(it.kernel.ino));
+}
+
+/// Adds `count` names for the file, which the kernel then caches.
+async fn with_cached_names(count: u32, lends: bool) -> Machines {
+    let it = Machines::with_file(1, lends).await;
+    for number in 0..count {
+        it.other.link(it.file, InodeNo::ROOT, number.to_string().as_bytes()).await.unwrap();
+    }
+    it.other.sync().await.unwrap();
+    // A loan or a recent revocation would allow only short lifetimes.
+    for _ in 0..3 {
+        it.kernel.resolve(NAME).await;
+        pause(4000).await;
+    }
+    for number in 0..count {
+        assert!(it.kernel.resolve(number.to_string().as_bytes()).await.is_some());
+    }
+    pause(6000).await;
+    it
+}
+
+/// The transactions that the next path walk causes.
+async fn cost_of_a_walk(it: &Machines) -> u64 {
+    let operations = || it.kernel.mount.sessions.fs().stats().operations;
+    let before = operations();
+    assert!(it.kernel.resolve(b"0").await.is_some());
+    operations() - before
+}
+
+#[virtual_time]
+#[test]
+async fn new_name_costs_the_same_at_any_size() {
+    for lends in [false, true] {
+        let mut costs = Vec::new();
+        for count in [100, 1000] {
+            let (it, mut cost) = (with_cached_names(count, lends).await, 0);
+            for name in [b"a", b"b", b"c"] {
+                assert_eq!(it.kernel.resolve(name).await, None);
+                it.other.make(InodeNo::ROOT, name, fs::Node::file(0o644), OWNER).await.unwrap();
+                cost += cost_of_a_walk(&it).await;
+                assert!(it.kernel.resolve(name).await.is_some());
+            }
+            costs.push(cost);
+        }
+        assert_eq!(costs[0], costs[1], "with loans: {lends}");
+    }
+}
+
+#[virtual_time]
+#[test]
+async fn series_of_removals_costs_one_full_check() {
+    const COUNT: u32 = 5000;
+    for lends in [false, true] {
+        let (it, mut cost) = (with_cached_names(COUNT, lends).await, 0);
+        for name in (1..10).map(|number| number.to_string().into_bytes()) {
+            it.other.unlink(InodeNo::ROOT, &name).await.unwrap();
+            cost += cost_of_a_walk(&it).await;
+            assert_eq!(it.kernel.resolve(&name).await, None);
+        }
+        assert!(cost < u64::from(COUNT) * 11 / 10, "{cost} transactions");
+    }
+}
+
+/// Whatever two mounts do to a directory, and in whichever order, the kernel resolves each name rightly.
+#[virtual_time]
+#[test]
+async fn no_change_hides_behind_the_removal_stamp() {
+    const NAMES: [&[u8]; 3] = [b"0", b"1", b"2"];
+    const ROOT: InodeNo = InodeNo::ROOT;
+    for lends in [false, true] {
+        let it = with_cached_names(3, lends).await;
+        let mut random = 1_u64;
+        let mut below = |end: u64| {
+            random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            (random >> 33) % end
+        };
+        for step in 0..300 {
+            let [name, other] = [below(3), below(3)].map(|index| NAMES[index as usize]);
+            // Some of these fail, because a name exists or is missing.
+            match below(6) {
+                0 => drop(it.other.unlink(ROOT, name).await),
+                1 => drop(it.other.rename(ROOT, name, ROOT, other, RenameMode::Replace).await),
+                2 => drop(it.other.rename(ROOT, name, ROOT, other, RenameMode::Exchange).await),
+                3 => it.set_root_time().await,
+                _ => drop(it.other.make(ROOT, name, fs::Node::file(0o644), OWNER).await),
+            }
+            for name in NAMES.into_iter().filter(|_| step % 3 > 0) {
+                let expected = it.other.resolve_name(ROOT, name).await.unwrap();
+                let expected = expected.map(|(ino, _)| Ino(ino.0));
+                assert_eq!(it.kernel.resolve(name).await, expected, "step {step}");
+            }
+            // After a change of a cached name, the directory caches none for ten seconds.
+            pause([0, 1, 11_000, 11_000][below(4) as usize]).await;
+            it.kernel.resolve(name).await;
+        }
+    }
+}
+
+/// Changes that are lost, as with a session or a lender, can leave the stamp as it was.
+#[virtual_time]
+#[test]
+async fn equal_stamp_covers_only_names_from_under_the_lock() {
+    let it = Machines::with_file(1, false).await;
+    let file = it.other.getattr(it.file).await.unwrap().attributes;
+    it.other.getattr(InodeNo::ROOT).await.unwrap();
+    let stamp = fs::internal::locked_removal_stamp(&it.other, InodeNo::ROOT);
+    let (directory, received) = (Ino::ROOT, Time::ZERO);
+    let (target, lease) = (Target::of(&file), SHORT_LIFETIME);
+    let reply = Reply { directory, name: NAME, target, received, lease, long: None, stamp };
+    let record = |names: &mut Names, reply| assert_eq!(names.record(reply, received), lease);
+    for (event, suspects) in
+        [("none", 0), ("absent", 1), ("loan", 1), ("lost session", 1), ("rename", 1), ("reload", 1)]
+    {
+        let mut names = Names::new(0);
+        record(&mut names, reply);
+        match event {
+            "absent" => record(&mut names, Reply { target: Target::Absent, ..reply }),
+            "loan" => record(&mut names, Reply { stamp: None, ..reply }),
+            "lost session" => names.all_revoked(received),
+            "rename" => names.renamed((directory, NAME), (directory, b"new"), false, received),
+            "reload" => names.restore(&names.save()),
+            _ => {}
+        }
+        names.stamped(directory, stamp);
+        names.revoked(directory, received);
+        assert_eq!(names.to_compare(directory, stamp).len(), suspects, "{event}");
+    }
+}
+
+impl Machines {
+    async fn set_root_time(&self) {
+        let set = SetAttributes { mtime: Some(fs::SetTime::Now), ..SetAttributes::default() };
+        self.other.setattr(InodeNo::ROOT, set).await.unwrap();
+    }
 }
 
 #[virtual_time]
