@@ -188,6 +188,7 @@ impl Tx<'_> {
         if self.directory_mut(at, dir.lock())?.replace(hash, name, ino, kind) {
             let now = self.now();
             self.inode_mut(dir)?.note_removal(now);
+            self.state.changed_directories.add(dir, self.ctx.world.clock.now());
             self.state.lent.newest_entry = Some((dir, hash));
             Ok(())
         } else {

@@ -16,7 +16,7 @@ use crate::{
     journal::JournalWriter,
     layout::geometry::InodeNo,
     needs::journal_slot::JournalSlot,
-    prefetch::Prefetcher,
+    prefetch::{Prefetcher, may_prefetch_locks},
     quota::Quotas,
     sharing::Sharing,
     space::alloc::SegmentAllocator,
@@ -65,7 +65,8 @@ impl NeedProvider {
             // The attempt saw no lock as held, so it may have lacked nothing else.
             return Ok(());
         }
-        if access == Access::Operation && self.lock_for_change(&need, retry, deadline).await? {
+        let may_guess = access == Access::Operation && may_prefetch_locks();
+        if may_guess && self.lock_for_change(&need, retry, deadline).await? {
             return Ok(());
         }
         match need {
@@ -179,8 +180,8 @@ impl NeedProvider {
         retry: &mut RetryState<'_>,
         deadline: Time,
     ) {
-        let is_change = mode == Mode::Exclusive && matches!(access, Access::Operation | Access::Io);
-        if is_change
+        // Reads and writes do not wait for a batch, because the kernel has locked their pages.
+        if (mode, access) == (Mode::Exclusive, Access::Operation)
             && !retry.has_prefetched
             && let Some(files) = self.prefetcher.files_to_upgrade(name)
         {
@@ -293,6 +294,10 @@ impl NeedProvider {
             .map(|(name, mode)| (*name, *mode))
             .collect();
         for (name, mode) in missing {
+            // Behind a revocation, this request would wait for the guess, and the guess for this change.
+            if let Some(ino) = InodeNo::of_lock(name).filter(|_| mode == Mode::Exclusive) {
+                self.ctx.state.lock().changed_directories.confirm_guess(ino);
+            }
             let pin = self.ctx.acquire(Span::one(name), mode).await?;
             retry.pins.insert(name, (mode, pin));
         }

@@ -67,7 +67,7 @@ pub async fn without_lock_prefetch<T>(work: impl Future<Output = T>) -> T {
     EXACT_LOCKS.scope((), work).await
 }
 
-fn may_prefetch_locks() -> bool {
+pub(crate) fn may_prefetch_locks() -> bool {
     EXACT_LOCKS.try_with(|()| ()).is_err()
 }
 
@@ -448,8 +448,9 @@ impl Prefetcher {
         if spans.is_empty() {
             return;
         }
-        let spans = self.ctx.locks.without_silent_holders(spans, mode).await;
         let deadline = self.ctx.world.clock.now() + LOCK_TIMEOUT;
+        let ask = self.ctx.locks.without_silent_holders(spans, mode);
+        let Ok(spans) = self.ctx.world.until(deadline, ask).await else { return };
         let request = |span: Span| async move {
             // The pin is dropped at once, because holding it while waiting for other locks could
             // deadlock.

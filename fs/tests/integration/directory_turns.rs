@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use blockstore::testing::MemoryDisk;
-use fs::InodeNo;
+use fs::{InodeNo, internal::without_lock_prefetch};
 use futures_util::future::{join, join_all};
 use lockservice::{Locks, Mode};
 use world::{World, testing::simulate};
@@ -101,6 +101,22 @@ fn unused_guess_leaves_no_exclusive_lock() {
         world.clock.sleep(Duration::from_secs(1)).await;
         assert!(mounts[0].clerk.held(dir.lock(), Mode::Exclusive).is_none());
     });
+}
+
+#[test]
+fn caller_that_wants_exact_locks_gets_no_guess() {
+    for is_exact in [false, true] {
+        simulate(|world| async move {
+            let (volume, dir) = large_directory(&world, 10).await;
+            let mounts = [volume.mount().await, volume.mount().await];
+            for number in 0..10 {
+                create(&mounts[number % 2], dir, &number.to_string()).await;
+            }
+            let read = mounts[0].fs.getattr(dir);
+            if is_exact { without_lock_prefetch(read).await } else { read.await }.unwrap();
+            assert_eq!(mounts[0].clerk.held(dir.lock(), Mode::Exclusive).is_none(), is_exact);
+        });
+    }
 }
 
 #[test]

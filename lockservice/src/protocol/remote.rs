@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures_util::StreamExt;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 use wire::rights::SessionOwner;
 use world::{Address, Time, World};
 
@@ -287,7 +287,11 @@ impl Service for Remote {
         let message =
             proto::WantedSpans { session: session.0, spans, mode: encode_mode(Some(mode)) };
         let call = |mut client: LockServiceClient<_>, request| async move {
-            client.find_silent_blockers(request).await
+            // Otherwise a coordinator of an earlier release would be asked until the deadline.
+            client.find_silent_blockers(request).await.map_err(|status| match status.code() {
+                Code::Unimplemented => to_status(&Error::Protocol(status.message().to_owned())),
+                _ => status,
+            })
         };
         self.call(deadline, message, call).await.map(|reply: proto::BlockedSpans| reply.is_blocked)
     }

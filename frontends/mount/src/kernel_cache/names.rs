@@ -230,8 +230,9 @@ impl Names {
             return Duration::ZERO;
         }
         directory.stamp = reply.stamp.or(directory.stamp);
-        // The names of snapshots are in no directory.
+        // A change by this mount may have overtaken the result. The names of snapshots are in no directory.
         let is_suspect = reply.stamp.is_none()
+            || directory.modified > Some(reply.received)
             || reply.target.entry().is_none_or(|(ino, _)| ino.is_in_snapshots());
         let lifetime = directory.lifetime(&reply, self.records < self.long_limit, now);
         self.may_have_long |= lifetime > SHORT_LIFETIME;

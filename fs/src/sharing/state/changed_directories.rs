@@ -27,10 +27,18 @@ struct Directory {
     misses: u32,
     /// The changes in a row that followed a miss.
     turns: u32,
-    /// The turns from which the mount guesses. Each wrong guess doubles them.
+    /// The turns from which the mount guesses. A wrong guess doubles them, and a right one halves them.
     needed_turns: u32,
     /// Tells the holder of a guessed lock about the next change.
     guess: Option<oneshot::Sender<()>>,
+}
+
+impl Directory {
+    fn confirm_guess(&mut self) {
+        if self.guess.take().is_some_and(|guess| guess.send(()).is_ok()) {
+            self.needed_turns = self.needed_turns.div_ceil(2);
+        }
+    }
 }
 
 /// The latest first.
@@ -46,9 +54,7 @@ impl ChangedDirectories {
         if std::mem::take(&mut directory.misses) > 0 {
             directory.turns = directory.turns.saturating_add(1);
         }
-        if let Some(guess) = directory.guess.take() {
-            let _ = guess.send(());
-        }
+        directory.confirm_guess();
         directory.changed = now;
         self.0.truncate(MAX_DIRECTORIES - 1);
         self.0.push_front(directory);
@@ -69,6 +75,13 @@ impl ChangedDirectories {
         let (sender, receiver) = oneshot::channel();
         directory.guess = Some(sender);
         Some(receiver)
+    }
+
+    /// Ends the hold of a guessed lock, because a change of `ino` has arrived.
+    pub(crate) fn confirm_guess(&mut self, ino: InodeNo) {
+        if let Some(directory) = self.get(ino) {
+            directory.confirm_guess();
+        }
     }
 
     /// Ends the series, so that a mount that polls does not keep taking the lock.

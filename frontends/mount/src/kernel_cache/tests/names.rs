@@ -12,6 +12,7 @@ use super::{Machines, NAME, OWNER, after, model::Stalls, pause};
 use crate::kernel_cache::{
     kernel::Connection as _,
     names::{Names, Reply, SHORT_LIFETIME, Target},
+    timing::REPLY_DELAY,
 };
 
 const NEW_OWNER: u32 = 8;
@@ -143,14 +144,24 @@ async fn equal_stamp_covers_only_names_from_under_the_lock() {
     let (target, lease) = (Target::of(&file), SHORT_LIFETIME);
     let reply = Reply { directory, name: NAME, target, received, lease, long: None, stamp };
     let record = |names: &mut Names, reply| assert_eq!(names.record(reply, received), lease);
-    for (event, suspects) in
-        [("none", 0), ("absent", 1), ("loan", 1), ("lost session", 1), ("rename", 1), ("reload", 1)]
-    {
+    for (event, suspects) in [
+        ("none", 0),
+        ("absent", 1),
+        ("loan", 1),
+        ("overtaken", 1),
+        ("lost session", 1),
+        ("rename", 1),
+        ("reload", 1),
+    ] {
         let mut names = Names::new(0);
         record(&mut names, reply);
         match event {
             "absent" => record(&mut names, Reply { target: Target::Absent, ..reply }),
             "loan" => record(&mut names, Reply { stamp: None, ..reply }),
+            "overtaken" => {
+                names.removed((directory, NAME), received + REPLY_DELAY);
+                record(&mut names, reply);
+            }
             "lost session" => names.all_revoked(received),
             "rename" => names.renamed((directory, NAME), (directory, b"new"), false, received),
             "reload" => names.restore(&names.save()),
