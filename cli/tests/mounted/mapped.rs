@@ -6,7 +6,10 @@ use std::{
     process::{Command, Stdio},
 };
 
-use crate::harness::{Cluster, describe, kernel_is_at_least, program, python};
+use crate::{
+    harness::{Cluster, describe, kernel_is_at_least, program, python},
+    linux_calls::run_case,
+};
 
 /// Increments counters in a mapping for two seconds, with one statement before and one after each
 /// round, and prints the number of rounds.
@@ -240,4 +243,22 @@ fn stores_and_writes_are_seen_under_loans_and_across_reloads() {
     let paths = [cluster.path("mnt2/f"), cluster.path("mnt/f")];
     let reload = [program(), "reload".into(), cluster.path("mnt2")];
     python(CHANGES_UNDER_LOANS, &[&paths[..], &reload[..]].concat());
+}
+
+/// Runs a case of `calls/traffic.py`.
+fn run_traffic_case(case: &str, options: &str) {
+    let cluster = Cluster::new();
+    cluster.start(&["--processes", "--replicas", "1"]);
+    let metrics = cluster.mount_second_with_metrics(options);
+    run_case("traffic", case, &[cluster.text("mnt"), cluster.text("mnt2"), metrics]);
+}
+
+#[test]
+fn lock_moves_only_after_slow_write_back() {
+    run_traffic_case("lock_moves_only_after_slow_write_back", "cache=16MiB");
+}
+
+#[test]
+fn lock_moves_away_from_endless_stores() {
+    run_traffic_case("lock_moves_away_from_endless_stores", "defaults");
 }

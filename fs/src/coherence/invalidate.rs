@@ -4,6 +4,9 @@
 //! served. Each of them may cache a page again, so the invalidation repeats until a round passes
 //! without I/O. A program in a tight loop would prevent that. Its requests are therefore paused
 //! briefly, and resumed only if the kernel turns out to be waiting for them.
+//!
+//! A program that stores to a mapping can dirty pages as fast as the kernel writes them back. So
+//! requests also stay paused for as long as that write-back goes on.
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
@@ -15,7 +18,7 @@ use crate::{
     context::Context,
     kernel::{KernelCache, MAX_IO_PAUSE},
     layout::{geometry::InodeNo, inode::FileType},
-    state::gates::GateId,
+    state::{State, gates::GateId},
 };
 
 /// The most inodes that are invalidated concurrently.
@@ -29,6 +32,20 @@ const PAUSE_DELAY: Duration = Duration::from_millis(1);
 /// Invalidates the kernel's caches of a mount.
 pub(crate) struct Invalidator {
     ctx: Arc<Context>,
+}
+
+/// A write of mapped pages in progress.
+pub(crate) struct MappedWrite<'a> {
+    ctx: &'a Context,
+    ino: InodeNo,
+}
+
+impl Drop for MappedWrite<'_> {
+    fn drop(&mut self) {
+        let mut state = self.ctx.state.lock();
+        state.mappable_pages.end_write(self.ino);
+        state.gates.register_mapped_write(self.ino.lock());
+    }
 }
 
 impl Invalidator {
@@ -50,9 +67,10 @@ impl Invalidator {
     ) {
         let kernel = self.ctx.kernel.read().clone();
         let Some(kernel) = kernel.filter(|_| !bug::is_enabled(Bug::KernelKeeps)) else { return };
+        let mut was_paused = false;
         for round in 0.. {
             tracing::debug!(?span, round, "invalidating the kernel cache");
-            if round >= ROUNDS_BEFORE_PAUSE {
+            if round >= ROUNDS_BEFORE_PAUSE || was_paused {
                 self.ctx.state.lock().gates.pause_io(gate);
                 self.ctx.world.clock.sleep(PAUSE_DELAY).await;
             }
@@ -63,32 +81,56 @@ impl Invalidator {
                 let is_wanted = |ino: &InodeNo| !only_mapped || state.open_files.is_mapped(*ino);
                 state.open_files.referenced_in(span).filter(is_wanted).filter(is_due).collect()
             };
-            self.await_invalidation(gate, self.invalidate_inodes(&*kernel, inos)).await;
+            was_paused |=
+                self.await_invalidation(span, gate, self.invalidate_inodes(&*kernel, inos)).await;
             if self.ctx.state.lock().gates.close_if_unused(gate) {
                 return;
             }
         }
     }
 
-    /// Waits for `invalidation`. Resumes the I/O that is paused at `gate` if that takes too long,
-    /// since the kernel may be waiting for it.
+    /// Waits for `invalidation`. If that takes long, pauses the I/O at `gate` while the kernel is
+    /// writing mapped pages back. Otherwise resumes it, since the kernel may be waiting for it. Returns
+    /// whether it has paused I/O.
     async fn await_invalidation(
         &self,
+        span: Span,
         gate: GateId,
         invalidation: impl Future<Output = ()> + Send,
-    ) {
+    ) -> bool {
+        let world = &self.ctx.world;
         let mut invalidation = pin!(invalidation);
-        let deadline = self.ctx.world.clock.now() + MAX_IO_PAUSE;
-        let is_done = self.ctx.world.until(deadline, &mut invalidation).await.is_ok();
+        let mut has_paused = false;
+        let late_at = world.clock.now() + MAX_IO_PAUSE;
+        while world.until(world.clock.now() + MAX_IO_PAUSE, &mut invalidation).await.is_err() {
+            let mut state = self.ctx.state.lock();
+            let is_writing =
+                state.mappable_pages.being_written().any(|it| span.contains(it.lock()));
+            if state.gates.take_mapped_writes(gate) || is_writing {
+                state.gates.pause_io(gate);
+                has_paused = true;
+            } else {
+                self.resume_io(&mut state, gate);
+            }
+        }
         // A late invalidation may have finished only because it mistook the paused requests for
         // requests that wait for a lock.
-        if !is_done || self.ctx.world.clock.now() >= deadline {
-            self.ctx.state.lock().gates.resume_io(gate);
+        if world.clock.now() >= late_at {
+            self.resume_io(&mut self.ctx.state.lock(), gate);
+        }
+        has_paused
+    }
+
+    fn resume_io(&self, state: &mut State, gate: GateId) {
+        if state.gates.resume_io(gate) {
             self.ctx.signals.state_changed.notify_waiters();
         }
-        if !is_done {
-            invalidation.await;
-        }
+    }
+
+    /// Counts a write of mapped pages until the result is dropped.
+    pub(crate) fn begin_mapped_write(&self, ino: InodeNo) -> MappedWrite<'_> {
+        self.ctx.state.lock().mappable_pages.begin_write(ino);
+        MappedWrite { ctx: &self.ctx, ino }
     }
 
     /// Invalidates exactly `inos`. A page of another inode may be held by a read that waits for a

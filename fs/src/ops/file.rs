@@ -147,6 +147,7 @@ impl Fs {
     /// As [`Fs::write`].
     pub async fn write_mapped(&self, ino: InodeNo, offset: u64, data: Bytes) -> Result<(), Error> {
         self.take_writeback_error(ino)?;
+        let _writing = self.invalidator.begin_mapped_write(ino);
         self.driver
             .run_io(|tx| {
                 tx.state.mappable_pages.on_page(ino);

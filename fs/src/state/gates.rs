@@ -33,11 +33,21 @@ struct Gate {
     used: BTreeSet<Name>,
     /// Set while I/O is paused: the locks with waiting reads or writes.
     paused: Option<BTreeSet<Name>>,
+    /// Whether mapped pages were written since [`Gates::take_mapped_writes`].
+    has_mapped_writes: bool,
 }
 
 impl Gate {
     fn new(id: GateId, span: Span, keep: Option<Mode>, stage: Stage) -> Self {
-        Self { id, span, keep, stage, used: BTreeSet::new(), paused: None }
+        Self {
+            id,
+            span,
+            keep,
+            stage,
+            used: BTreeSet::new(),
+            paused: None,
+            has_mapped_writes: false,
+        }
     }
 
     fn is_open_for(&self, name: Name) -> bool {
@@ -127,6 +137,18 @@ impl Gates {
         }
     }
 
+    /// Registers a write of mapped pages under `name`.
+    pub(crate) fn register_mapped_write(&mut self, name: Name) {
+        for gate in self.gates.iter_mut().filter(|gate| gate.is_open_for(name)) {
+            gate.has_mapped_writes = true;
+        }
+    }
+
+    /// Whether mapped pages were written through gate `id` since the last call.
+    pub(crate) fn take_mapped_writes(&mut self, id: GateId) -> bool {
+        self.gate(id).is_some_and(|gate| std::mem::take(&mut gate.has_mapped_writes))
+    }
+
     /// Makes reads and writes wait at the open gate `id`, until [`Gates::resume_io`] or until it
     /// closes.
     pub(crate) fn pause_io(&mut self, id: GateId) {
@@ -140,11 +162,10 @@ impl Gates {
     }
 
     /// Ends the pause at gate `id`. The waiting requests count as having passed, however late they
-    /// wake up.
-    pub(crate) fn resume_io(&mut self, id: GateId) {
-        if let Some(gate) = self.gate(id) {
-            gate.used.extend(gate.paused.take().unwrap_or_default());
-        }
+    /// wake up. Returns whether there was a pause.
+    pub(crate) fn resume_io(&mut self, id: GateId) -> bool {
+        let Some(gate) = self.gate(id) else { return false };
+        gate.paused.take().map(|waiting| gate.used.extend(waiting)).is_some()
     }
 
     /// Closes gate `id` unless a read or write has passed since [`Gates::take_used`], in which case

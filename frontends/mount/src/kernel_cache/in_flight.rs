@@ -164,13 +164,22 @@ impl InFlightIo {
         io.kind != IoKind::NonBlockingWrite
     }
 
-    /// Defers the invalidation for all requests on `ino` that started at or before `cutoff`.
-    /// Returns whether there are any.
+    /// The IDs and ranges of the requests on `ino` that may be waiting for a revocation.
+    pub(crate) fn blocking(&self, ino: Ino) -> Vec<(u64, Range)> {
+        let may_block = |io: &&PendingIo| io.kind != IoKind::NonBlockingWrite;
+        Self::of_inode(&self.requests.lock(), ino)
+            .filter(may_block)
+            .map(|io| (io.id, io.range))
+            .collect()
+    }
+
+    /// Defers the invalidation for the [blocking](Self::blocking) requests on `ino` that started at or
+    /// before `cutoff`. Returns whether there are any.
     pub(crate) fn defer_older_than(&self, ino: Ino, cutoff: Time) -> bool {
         let mut any = false;
         let mut requests = self.requests.lock();
         for (_, io) in requests.range_mut((ino, 0)..=(ino, u64::MAX)) {
-            if io.started <= cutoff {
+            if io.started <= cutoff && io.kind != IoKind::NonBlockingWrite {
                 io.deferred = true;
                 any = true;
             }
@@ -266,5 +275,7 @@ mod tests {
         assert_eq!(write.finish(), Some((0, 4096)));
         let fresh = in_flight.begin(Time(6), Ino(7), 0, 10, IoKind::Write);
         assert_eq!(fresh.finish(), None);
+        let _throttled = in_flight.begin(Time(6), Ino(7), 0, 10, IoKind::NonBlockingWrite);
+        assert!(!in_flight.defer_older_than(Ino(7), Time(99)));
     }
 }

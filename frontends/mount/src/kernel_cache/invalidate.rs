@@ -2,6 +2,7 @@
 //! lock.
 
 mod mappings;
+mod write_back;
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -37,8 +38,6 @@ const BLOCKED_IO_THRESHOLD: Duration = fs::MAX_IO_PAUSE.saturating_mul(2);
 const INSTANTIATE_RETRY_INTERVAL: Duration = Duration::from_millis(1);
 /// The retry interval once the revocation has gone on.
 const BACKGROUND_RETRY_INTERVAL: Duration = Duration::from_millis(20);
-/// The polling interval while waiting for write-back that the kernel began before an invalidation.
-const WRITE_BACK_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Maximum number of concurrent invalidations when all inodes are invalidated.
 const MAX_CONCURRENT_INVALIDATIONS: usize = 256;
 
@@ -100,26 +99,6 @@ impl Invalidator {
         // The kernel does not lock every page of a write, so a read could find this one.
         let hide = || _ = self.lookups.add_invalid(ino, range, RangeState::Dropping);
         self.in_flight.defer_invalidation(ino, id, hide)
-    }
-
-    /// Waits for write-back that an invalidation does not wait for, before Linux 6.16.
-    async fn wait_for_copied_pages(&self, ino: Ino) {
-        let clock = &self.world.clock;
-        // The kernel holds back write-back until a truncation has returned.
-        self.notifier.wait_for_queued_requests().await;
-        let blocker = || self.lookups.with(ino, |it| it.file.write_back_blocker(clock.now()))?;
-        let truncation = blocker();
-        while truncation.is_some() && blocker() == truncation {
-            clock.sleep(WRITE_BACK_POLL_INTERVAL).await;
-        }
-        loop {
-            self.notifier.wait_for_queued_requests().await;
-            if !self.in_flight.has_non_blocking_write(ino) {
-                return;
-            }
-            // The reply may make the kernel send a newer copy of the same page.
-            clock.sleep(WRITE_BACK_POLL_INTERVAL).await;
-        }
     }
 
     /// Invalidates `range` of `ino`. The kernel instantiates an inode only when the process that
@@ -206,6 +185,9 @@ impl fs::KernelCache for Invalidator {
     /// A WRITE that arrived after the lock had moved would carry an old copy of its page, and undo
     /// the changes of another mount. As for the invalidation itself, there is therefore no deadline.
     async fn wait_for_mapped_writes(&self, ino: fs::InodeNo) {
+        if self.lookups.with(ino_out(ino), |inode| inode.file.is_dropping()) == Some(true) {
+            self.write_back_around_requests(ino_out(ino)).await;
+        }
         if !self.notifier.abilities().waits_for_write_back {
             self.wait_for_copied_pages(ino_out(ino)).await;
         }

@@ -22,6 +22,8 @@ enum Pages {
 pub(crate) struct MappablePages {
     files: BTreeMap<InodeNo, Pages>,
     last_id: DropId,
+    /// The number of writes of mapped pages that are in progress for each file.
+    writing: BTreeMap<InodeNo, u32>,
 }
 
 impl MappablePages {
@@ -47,6 +49,23 @@ impl MappablePages {
     /// Records that the kernel may have a page of `ino` from now on.
     pub(crate) fn on_page(&mut self, ino: InodeNo) {
         self.files.remove(&ino);
+    }
+
+    /// Counts a write of mapped pages until [`Self::end_write`].
+    pub(crate) fn begin_write(&mut self, ino: InodeNo) {
+        *self.writing.entry(ino).or_default() += 1;
+    }
+
+    /// Tolerates a write that began before a failure reset the state.
+    pub(crate) fn end_write(&mut self, ino: InodeNo) {
+        if let Some(count) = self.writing.remove(&ino).filter(|count| *count > 1) {
+            self.writing.insert(ino, count - 1);
+        }
+    }
+
+    /// The files with a write of mapped pages in progress.
+    pub(crate) fn being_written(&self) -> impl Iterator<Item = InodeNo> {
+        self.writing.keys().copied()
     }
 
     /// Records that a request keeps a page locked while it waits. An invalidation in progress may

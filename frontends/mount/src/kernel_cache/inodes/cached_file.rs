@@ -239,6 +239,11 @@ impl CachedFile {
         self.invalid.iter().any(|it| it.range == ALL && it.state == RangeState::Cached)
     }
 
+    /// Whether an invalidation of some pages has yet to finish.
+    pub(crate) fn is_dropping(&self) -> bool {
+        self.invalid.iter().any(|it| it.state == RangeState::Dropping)
+    }
+
     pub(crate) fn add(&mut self, id: RangeId, range: Range, state: RangeState) {
         // Most files never have a second range.
         self.invalid.reserve_exact(usize::from(self.invalid.is_empty()));
