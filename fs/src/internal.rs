@@ -1,6 +1,8 @@
 //! Items for Plumeria's own crates. They are no part of the API.
 
-use blockstore::{CHUNK, Offset, VirtualDisk};
+use std::time::Duration;
+
+use blockstore::{CHUNK, Offset, VirtualDisk, internal::Direction};
 use lockservice::Span;
 use serde::{Deserialize, Serialize};
 use world::World;
@@ -64,6 +66,20 @@ pub async fn release_locks(fs: &Fs, inodes: &[InodeNo]) -> Result<(), Error> {
     let releases = locked.map(|ino| fs.ctx.locks.give_up(Span::one(ino.lock())));
     futures_util::future::try_join_all(releases).await?;
     Ok(())
+}
+
+/// How many bytes programs may change through mappings before the kernel must pass some to `fs`.
+#[must_use]
+pub fn kernel_dirty_limit(fs: &Fs) -> u64 {
+    let throttle = &mut fs.ctx.state.lock().throttle;
+    throttle.follow(fs.ctx.disk.flow(Direction::Write));
+    throttle.kernel_limit(fs.ctx.config.cache_bytes)
+}
+
+/// How long `fs` may still use its locks, unless its lease is renewed.
+#[must_use]
+pub fn lease_left(fs: &Fs) -> Duration {
+    fs.ctx.valid_until().since(fs.ctx.world.clock.now())
 }
 
 /// An attribute like those of [`crate::control`], with an empty value. A directory has it only while

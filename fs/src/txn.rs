@@ -104,7 +104,7 @@ pub(crate) struct Tx<'a> {
     borrowing: Option<loans::Borrowing>,
     /// Unset in an attempt that the driver does not run.
     loan_policy: Option<&'a dyn loans::LoanPolicy>,
-    /// The throttle has admitted this write, so the write does not wait again.
+    /// The throttle has admitted this write, so the write may exceed the dirty limit.
     pub admitted: bool,
     /// The usage of a quota that an earlier attempt asked for.
     pub recalled: Option<Box<RecalledUsage>>,

@@ -7,7 +7,7 @@ use std::{
 };
 
 use crate::{
-    harness::{Cluster, describe, kernel_is_at_least, program, python},
+    harness::{Cluster, describe, kernel_is_at_least, program, python, require_kernel},
     linux_calls::run_case,
 };
 
@@ -251,6 +251,17 @@ fn run_traffic_case(case: &str, options: &str) {
     cluster.start(&["--processes", "--replicas", "1"]);
     let metrics = cluster.mount_second_with_metrics(options);
     run_case("traffic", case, &[cluster.text("mnt"), cluster.text("mnt2"), metrics]);
+}
+
+#[test]
+fn fresh_file_is_fetched_once_for_many_mappings() {
+    run_traffic_case("fresh_file_is_fetched_once", "defaults");
+}
+
+#[test]
+fn linux_6_2_kernels_dirty_limit_follows_the_cache() {
+    require_kernel(6, 2);
+    run_traffic_case("dirty_limit_follows_the_cache", "cache=16MiB");
 }
 
 #[test]

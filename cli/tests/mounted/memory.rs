@@ -7,6 +7,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 
 use crate::{
     harness::{Cluster, describe, operations, program},
+    linux_calls::run_case,
     timers,
 };
 
@@ -63,6 +64,15 @@ fn used_page_does_not_pin_its_run() {
             .for_each(|earlier| file.write_all_at(&piece[..4096], earlier * MIB + 8192).unwrap());
     }
     assert_peak_rss(mount, MAX_RSS);
+}
+
+#[test]
+fn asynchronous_writes_stay_within_limit() {
+    let (cluster, mount) = small_cache_mount();
+    run_case("traffic", "write_asynchronously", &[cluster.text("mnt2/f"), "512".to_owned()]);
+    assert_peak_rss(mount, MAX_RSS);
+    let written = fs::read(cluster.path("mnt/f")).unwrap();
+    assert!(written == vec![b'x'; 512 * MIB as usize]);
 }
 
 /// Makes the second mount count its allocations in the file `allocations.PID`. Returns that pid.

@@ -120,6 +120,14 @@ fn real_time_modified_mappings_are_unreadable_in_an_outage() {
 }
 
 #[test]
+fn real_time_modified_pages_leave_before_the_lease_ends() {
+    let cluster = Cluster::new();
+    cluster.start(&["--processes", "--lease", "10s"]);
+    cluster.mount_second();
+    run_on(&cluster, "modified_pages_leave_before_the_lease_ends");
+}
+
+#[test]
 fn real_time_waiting_calls_do_not_keep_mapped_pages() {
     run("waiting_calls_do_not_keep_mapped_pages", "defaults");
 }

@@ -284,11 +284,16 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         &self, request: &Request, ino: INodeNo, handle: FileHandle, offset: u64, data: &[u8],
         write_flags: WriteFlags, flags: OpenFlags, _: Option<LockOwner>, reply: ReplyWrite,
     ) {
-        self.runner.readers().before_copy(data.len());
+        let readers = self.runner.readers();
+        // The kernel's dirty limit bounds the writes of mapped pages.
+        let counted = (!write_flags.contains(WriteFlags::FUSE_WRITE_CACHE))
+            .then(|| readers.backlog.admit(data.len() as u64, || self.fs.progress()));
+        readers.before_copy(data.len());
         // Copy the data, because the event loop reuses its buffer for the next request.
         let (bytes, written) = (world::buffer::concatenate(&[data]), Written(data.len() as u32));
         let (options, process) = (write_options_in(write_flags, flags.0), process(request));
         self.run(Op::Write, ino.0, request, reply, |fs| async move {
+            let _counted = counted;
             fs.write_by(Ino(ino.0), handle.0, offset, bytes, options, process).await?;
             Ok(written)
         });

@@ -14,6 +14,7 @@ mod compat;
 mod convert;
 mod current_call;
 mod descriptor;
+mod dirty_limit;
 mod error;
 mod file_users;
 mod filesystem;
@@ -49,6 +50,7 @@ mod standby;
 mod types;
 mod walker;
 pub mod watchdog;
+mod write_backlog;
 
 pub use attach::remount;
 #[doc(hidden)]
@@ -83,17 +85,22 @@ pub use world::mount_table::{MountFlags, Mounted};
 pub mod internal {
     pub use crate::{
         current_call::{Call, current_call},
+        dirty_limit::DirtyLimit,
         file_users::FileUsers,
         filesystem::CopyRange,
         killed_daemon::has_killed_daemon,
-        notify::{can_expire_names, expire_attributes, invalidated_pages, kernel_expires_names},
+        notify::{
+            begin_urgency, can_expire_names, delays_requests, expire_attributes, invalidated_pages,
+            kernel_expires_names,
+        },
         process::{
             can_inspect, can_inspect_all,
             credentials::{Capability, Credentials},
             has_own_thread_ids,
         },
-        session::walkers,
+        session::{dirty_limit, limit_unanswered_writes, walkers},
         walker::{OwnCall, Route, WalkedInode, Walker, Walkers, may_open_handles, thread_of},
+        write_backlog::Urgency,
     };
 }
 

@@ -41,6 +41,7 @@ use crate::{
     root::Root,
     runner::{Cancellation, PendingOperations},
     types::Ino,
+    write_backlog::Urgency,
 };
 
 /// An invalidation timed out: the kernel holds a page or directory lock for a request that has no
@@ -340,10 +341,23 @@ pub fn expire_attributes(notifier: &Notifier, ino: Ino) {
     }
 }
 
+/// Keeps writes from delaying the kernel's queue until the result is dropped.
+#[must_use]
+pub fn begin_urgency(notifier: &Notifier) -> Urgency {
+    notifier.shared.readers.backlog.begin_urgency()
+}
+
+/// Whether the kernel's queue may hold old requests, because too many writes came before them.
+#[must_use]
+pub fn delays_requests(notifier: &Notifier) -> bool {
+    notifier.shared.readers.backlog.delays_requests()
+}
+
 impl Shared {
     fn serve_pages(&self, device: &OwnedFd) {
         let thread = rustix::thread::gettid().as_raw_nonzero().get();
         self.pages.serve(|(ino, _), merged| {
+            let _urgency = self.readers.backlog.begin_urgency();
             self.barrier.wait();
             let (offset, length): (i64, i64) = match merged.pages {
                 None => (-1, 0),
@@ -376,6 +390,7 @@ impl Shared {
     fn serve_sizes(&self, device: &OwnedFd) {
         let thread = rustix::thread::gettid().as_raw_nonzero().get();
         self.sizes.serve(|ino, hints| {
+            let _urgency = self.readers.backlog.begin_urgency();
             // A smaller size may only have been read earlier. A truncation waits for all of them.
             hints.iter().for_each(|(_, sender)| sender.store(thread, Ordering::SeqCst));
             if let Some((size, _)) = hints.into_iter().max_by_key(|(size, _)| size.bytes) {

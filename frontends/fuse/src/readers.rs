@@ -23,7 +23,7 @@ use parking_lot::{Condvar, Mutex};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use world::{Time, World};
 
-use crate::{intake::Intake, reader_pause::ReaderPause};
+use crate::{intake::Intake, reader_pause::ReaderPause, write_backlog::WriteBacklog};
 
 /// How long to busy-poll. Programs that work through files send their next request after 5 to 30
 /// microseconds.
@@ -57,6 +57,7 @@ pub(crate) struct Readers {
     last_forget: AtomicU64,
     intake: Intake,
     pub(crate) pause: ReaderPause,
+    pub(crate) backlog: Arc<WriteBacklog>,
 }
 
 /// The state of the threads that have handled at least one request. At least one is active, unless
@@ -119,6 +120,7 @@ impl Readers {
             last_forget: AtomicU64::new(0),
             intake: Intake::default(),
             pause: ReaderPause::default(),
+            backlog: WriteBacklog::new(world),
         })
     }
 
@@ -146,6 +148,7 @@ impl Readers {
     /// See [`Intake::wait`].
     pub(crate) async fn wait_for_queued_requests(&self, deadline: Time) {
         if let Some(device) = self.device.get() {
+            let _urgency = self.backlog.begin_urgency();
             self.intake.wait(&self.world, device, deadline).await;
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! An operation is polled once on the event-loop thread, where it usually completes. If it is
 //! pending, the same future moves to a [task](crate::standby) of the async runtime. Cache hits and
-//! misses therefore share one code path, and event-loop threads never block.
+//! misses therefore share one code path, and no operation blocks an event-loop thread.
 //!
 //! A pending request fails early with `EIO` after a timeout, or with `EINTR` when its caller is
 //! killed. It also fails with `EIO` if it blocks an invalidation that cannot wait. Its operation is

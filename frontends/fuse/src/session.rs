@@ -19,6 +19,7 @@ use crate::{
     Error, ExtraOptions, FileSystem, MountFlags, Mounted, Options,
     adapter::Adapter,
     attach::MountRequest,
+    dirty_limit::DirtyLimit,
     fusectl,
     init::Negotiated,
     lock_waits::LockWaits,
@@ -103,6 +104,17 @@ pub async fn serve_with<F: FileSystem>(
 #[must_use]
 pub fn walkers(session: &Session) -> Walkers {
     Walkers::new(&session.world, &session.own, session.parts.root)
+}
+
+/// The kernel's limit on the dirty pages of the mount, if this process may change it.
+#[must_use]
+pub fn dirty_limit(session: &Session) -> Option<DirtyLimit> {
+    DirtyLimit::open(&session.own)
+}
+
+/// Leaves requests in the kernel's queue while `bytes` of writes are unanswered.
+pub fn limit_unanswered_writes(session: &Session, bytes: u64) {
+    session.parts.readers.backlog.set_limit(bytes);
 }
 
 /// What a session shares with its event-loop threads.

@@ -57,6 +57,8 @@ pub(crate) struct MountedFs {
     pub(crate) locks: AdvisoryLocks,
     pub(crate) tools: ToolRequests,
     pub(crate) listings: Arc<Mutex<Listings>>,
+    /// Notified for each write of mapped pages.
+    pub(crate) mapped_writes: Arc<tokio::sync::Notify>,
     pub(crate) teardown: Teardown,
     /// Every change is made durable before its reply.
     pub(crate) synchronous: bool,

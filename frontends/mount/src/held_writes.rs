@@ -1,7 +1,7 @@
 //! Write-back of mapped pages that was acknowledged to the kernel, and still waits for the lease.
 //!
 //! The kernel drops a file's pages in order, and waits for the WRITE of each dirty one. The later
-//! pages would stay readable for as long as that WRITE waits. Once the lease has lapsed, the mount
+//! pages would stay readable for as long as that WRITE waits. When the lease is ending, the mount
 //! therefore replies at once and holds the data. Calls on the file and revocations of its lock wait
 //! for the held writes. The kernel's limit on dirty pages bounds their size.
 

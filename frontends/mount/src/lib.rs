@@ -13,6 +13,7 @@ mod bug;
 mod compat;
 mod convert;
 mod descriptors;
+mod dirty_pages;
 mod error;
 mod filesystem;
 #[doc(hidden)]

@@ -16,6 +16,7 @@ use world::{World, internal::background};
 use crate::{
     advisory_locks::AdvisoryLocks,
     convert::ino_in,
+    dirty_pages,
     error::Error,
     filesystem::MountedFs,
     kernel_cache::{
@@ -153,6 +154,7 @@ pub(crate) fn new_mounted_fs(
         replies,
         tools,
         listings: Arc::default(),
+        mapped_writes: Arc::default(),
         teardown: Teardown::new(extra.fuseblk),
         synchronous: options.synchronous,
         root,
@@ -232,7 +234,18 @@ impl Mount {
         let supervise =
             memory::supervise(world.clone(), Arc::downgrade(&mounted), session.notifier());
         background::spawn(world, "mount memory", supervise);
+        fuse::internal::limit_unanswered_writes(&session, fs.cache_capacity());
         let invalidator = connect_caches(&mounted, Arc::new(Linux::new(world, &session)));
+        if let Some(limit) = fuse::internal::dirty_limit(&session) {
+            let supervise = dirty_pages::supervise(
+                world.clone(),
+                Arc::downgrade(&mounted),
+                Arc::downgrade(&invalidator),
+                limit,
+                mounted.mapped_writes.clone(),
+            );
+            background::spawn(world, "dirty pages", supervise);
+        }
         Self { session, mounted, invalidator, mounted_read_only: options.read_only }
     }
 

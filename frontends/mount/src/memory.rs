@@ -60,7 +60,14 @@ pub(crate) async fn supervise(world: World, mounted: Weak<MountedFs>, notifier: 
         let Some(mounted) = mounted.upgrade() else { return };
         // A reconnect holds the write lock.
         let Some(fs) = mounted.sessions.fs.try_read().map(|fs| fs.clone()) else { continue };
-        mounted.replies.names.lock().sweep(world.clock.now(), |ino| mounted.lookups.contains(ino));
+        // A late request needs the record of the name that its caller has found.
+        if !fuse::internal::delays_requests(&notifier) {
+            mounted
+                .replies
+                .names
+                .lock()
+                .sweep(world.clock.now(), |ino| mounted.lookups.contains(ino));
+        }
         let names = mounted.replies.names.lock().memory();
         let paths = mounted.monitor.paths.lock().memory();
         let references = mounted.lookups.memory();

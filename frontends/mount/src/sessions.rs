@@ -18,7 +18,7 @@ use fs::{
 };
 use fuse::{Errno, Ino, Result};
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use world::{Time, World};
 
 use crate::{
@@ -58,6 +58,8 @@ pub(crate) struct Sessions {
     pub(crate) descriptors: Descriptors,
     pub(crate) lost_locks: LostLocks,
     pub(crate) held_writes: Arc<HeldWrites>,
+    /// Set while writes of mapped pages are held although the lease has not lapsed yet.
+    pub(crate) holds_mapped_writes: watch::Sender<bool>,
     /// When the loss of the current session was first noticed.
     lost_since: Mutex<Option<Time>>,
     /// Why the cluster refuses a new session.
@@ -88,6 +90,7 @@ impl Sessions {
             descriptors: Descriptors::default(),
             lost_locks: LostLocks::new(world, connection),
             held_writes: Arc::default(),
+            holds_mapped_writes: watch::Sender::default(),
             lost_since: Mutex::default(),
             refusal: Mutex::default(),
             replaced: Notify::new(),

@@ -231,7 +231,9 @@ impl Tx<'_> {
         if length == 0 {
             return Ok(offset);
         }
-        if !self.admitted && !self.state.admit_write(ino, length, self.ctx.config.cache_bytes) {
+        let capacity = self.ctx.config.cache_bytes;
+        let keeps_admission = self.admitted && self.state.has_room_for_admitted(ino, capacity);
+        if !keeps_admission && !self.state.admit_write(ino, length, capacity) {
             return Err(Need::Admission.into());
         }
         self.need_allocation_map(ino)?;

@@ -75,6 +75,20 @@ impl State {
             && (cached.was_synced || self.throttle.admit_small_write(length + INODE_COST))
     }
 
+    /// Whether a write that the throttle has admitted can go on. One to a clean file always can, so that a
+    /// write that had to get its lock back does not starve.
+    pub(crate) fn has_room_for_admitted(&self, ino: InodeNo, capacity: u64) -> bool {
+        self.throttle.has_room_for_admitted(self.dirty_cost(), self.available(capacity))
+            || self.cache.inode(ino).is_none_or(|cached| cached.data.dirty_bytes() == 0)
+            || self.has_room_beside_failed_files(capacity)
+    }
+
+    /// Files whose write-back failed do not drain, so only the hard limit applies to them.
+    pub(crate) fn has_room_beside_failed_files(&self, capacity: u64) -> bool {
+        self.dirty_cost() < hard_limit(self.available(capacity))
+            && self.writeback.all_failed(&self.cache)
+    }
+
     /// Whether changes must wait for a commit and a checkpoint. They never wait on a full disk,
     /// because the change may be the deletion that frees space.
     pub(crate) fn exceeds_metadata_limit(&self, capacity: u64) -> bool {

@@ -1,10 +1,7 @@
 //! Makes writers wait while there is too much dirty data. `writeback::state::throttle` decides the
 //! limit.
 
-use crate::{
-    error::Error,
-    writeback::{Writeback, state::throttle::hard_limit},
-};
+use crate::{error::Error, writeback::Writeback};
 
 impl Writeback {
     /// Waits until one write is admitted.
@@ -24,9 +21,7 @@ impl Writeback {
                 if state.writeback.files().any(|ino| state.writeback.can_start(&state.cache, ino)) {
                     self.ctx.signals.write_back.notify_one();
                 }
-                // Files whose write-back failed do not drain, so only the hard limit applies.
-                state.dirty_cost() < hard_limit(state.available(capacity))
-                    && state.writeback.all_failed(&state.cache)
+                state.has_room_beside_failed_files(capacity)
             })
             .await
     }

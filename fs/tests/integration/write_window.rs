@@ -33,3 +33,26 @@ fn one_file_keeps_several_chains_busy() {
         assert!(busy_chains > 2.0, "{busy_chains:.2} chains on average");
     });
 }
+
+/// A revocation must write all dirty data in time, however many writes a program has in flight.
+#[test]
+fn concurrent_writes_add_bounded_dirty_data() {
+    for count in [60, 600] {
+        simulate(move |world| async move {
+            let config = Config { cache_bytes: 32 * MIB, ..Config::default() };
+            let volume = Volume::in_world(world.clone(), MemoryDisk::new()).await;
+            let (mount, disk) = volume.mount_faulty_with(config).await;
+            let (bytes_per_second, idle_at) = (MIB, BTreeMap::new());
+            *disk.slow_chains.lock() = Some(SlowChains { world, bytes_per_second, idle_at });
+            let ino = mount.file(ROOT, "large", b"").await;
+            let (fs, data) = (&mount.fs, &Bytes::from(vec![7; 1 << 20]));
+            let write = |number| async move {
+                fs.write(ino, number * MIB, data.clone()).await.unwrap();
+                fs.stats().dirty_bytes
+            };
+            let dirty = futures_util::future::join_all((0..count).map(write)).await;
+            let most = dirty.into_iter().max().unwrap() / MIB;
+            assert!(most <= 32, "{most} MiB with {count} writes");
+        });
+    }
+}

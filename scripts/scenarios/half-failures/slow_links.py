@@ -7,6 +7,7 @@ import fcntl
 import os
 import select
 import struct
+import sys
 import threading
 import time
 from collections.abc import Iterator
@@ -46,7 +47,11 @@ ROWS = [
     for is_write in (False, True)
     for streams in (1, 8)
 ]
-NAMES = [*(row.name for row in ROWS), "crowd", "shared-file"]
+NAMES = [*(row.name for row in ROWS), "crowd", "shared-file", "slowing-link"]
+
+
+def queue_for(mbit: int) -> str:
+    return f"tbf rate {mbit}mbit burst {max(32, mbit // 4)}k latency 100ms"
 
 
 @contextlib.contextmanager
@@ -54,8 +59,7 @@ def limited(machines: list[str], mbit: int) -> Iterator[None]:
     """Limits both directions, each with a queue of 0.1 s."""
     ends = [end for machine in machines for end in ((machine, ""), ("eth0", machine))]
     for device, place in ends:
-        queue = f"tbf rate {mbit}mbit burst {max(32, mbit // 4)}k latency 100ms"
-        run(f"tc qdisc add dev {device} root {queue}", place)
+        run(f"tc qdisc add dev {device} root {queue_for(mbit)}", place)
     try:
         yield
     finally:
@@ -201,9 +205,27 @@ def shared_file(seconds: int) -> bool:
     return not has_failed
 
 
+def slowing_link(seconds: int) -> bool:
+    """A link becomes ten times slower under a mapped writer, and another mount reads the file."""
+    prepare(MIB, 1, is_stored=False)
+    script = Path(__file__).with_name("mapped_writer.py")
+    with new_mounts(SLOW_CLIENT, 1) as (mount,):
+        with limited([SLOW_CLIENT], 40):
+            writer = start(f"exec {sys.executable} {script} {mount}/slow/0")
+            time.sleep(seconds)
+            run(f"tc qdisc change dev eth0 root {queue_for(4)}", SLOW_CLIENT)
+            (took,) = run_together([f"head -c 1 {FAST_CLIENT}/mnt/slow/0 | grep -qx x"])
+            is_writing = writer.poll() is None
+            writer.kill()
+        writer.wait()
+    print(f"{'slowing-link':22} {'':13} {took:6.1f} s")
+    return is_writing
+
+
 def measure(names: list[str], seconds: int) -> None:
     print(f"{'transfer':22} {'share':>6} {'bytes':>6} {'time':>8}")
-    rows, others = {row.name: row for row in ROWS}, {"crowd": crowd, "shared-file": shared_file}
+    rows = {row.name: row for row in ROWS}
+    others = {"crowd": crowd, "shared-file": shared_file, "slowing-link": slowing_link}
     missed = [
         name
         for name in names or NAMES

@@ -352,6 +352,23 @@ def modified_mappings_are_unreadable_in_an_outage(a, b, _daemon, coordinator):
     equal(wait(reader), 0)
 
 
+def modified_pages_leave_before_the_lease_ends(a, b, _daemon, coordinator):
+    """The lease is ten seconds here. Its margin would not suffice for so many pages."""
+    size = 128 * MIB
+    write(f"{b}/array", bytes(size))
+    mapping = map_file(f"{b}/array")
+    for column in range(3):
+        mapping.flush()
+        mapping[column::PAGE] = b"x" * (size // PAGE)
+    run = f"{os.path.dirname(a)}/data/run"
+    with contextlib.ExitStack() as outage:
+        for server in [coordinator, *map(read, glob.glob(f"{run}/block-*.pid"))]:
+            outage.enter_context(frozen(server))
+        eventually(lambda: not is_cached(mapping, size - PAGE), "the pages are dropped")
+        assert b"the lease has ended" not in read(f"{run}/mount-mnt2.log")
+    equal(set(read(f"{a}/array")[2::PAGE]), set(b"x"))
+
+
 def waiting_calls_do_not_keep_mapped_pages(a, b, _daemon, coordinator):
     # A truncation that extends the file must read its partial last page.
     size = 12 * MIB + 1

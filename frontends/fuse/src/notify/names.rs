@@ -75,6 +75,7 @@ impl Notifier {
 impl Shared {
     pub(super) fn serve_names(&self, device: &OwnedFd) {
         self.names.serve(|directory, batches| {
+            let _urgency = self.readers.backlog.begin_urgency();
             for batch in batches {
                 let names = (0..).map_while(|index| batch.upgrade()?.get(index).cloned());
                 for stale in names {

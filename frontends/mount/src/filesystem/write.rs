@@ -31,6 +31,7 @@ impl MountedFs {
         process: Process,
     ) -> Result<u64> {
         if options.mapped {
+            self.mapped_writes.notify_one();
             return self.write_buffered(file, offset, bytes, options, process).await;
         }
         let is_direct = open::is_direct(handle);

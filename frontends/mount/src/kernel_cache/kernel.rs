@@ -99,6 +99,9 @@ pub(crate) trait Connection: Send + Sync {
 
     fn fail_io_if_saturated(&self);
 
+    /// See [`fuse::internal::delays_requests`].
+    fn delays_requests(&self) -> bool;
+
     /// Reaches the size of `file` through a descriptor of `reader`, or else through one of the daemon.
     fn size_probe(self: Arc<Self>, reader: Process, file: FileId) -> Box<dyn SizeProbe>;
 

@@ -70,7 +70,9 @@ impl Rights {
         mut change: Change,
         operation: impl Fn(Change) -> F,
     ) -> Result<T> {
-        let received = self.world.clock.now();
+        // Of a late request, it is unknown what the kernel had been told before it.
+        let is_late = self.kernel.notifier.get().is_some_and(|it| it.delays_requests());
+        let received = if is_late { Time::ZERO } else { self.world.clock.now() };
         let mut caller = Caller::NotLookedUp;
         loop {
             let attempt = Arc::new(Attempt {
@@ -78,6 +80,7 @@ impl Rights {
                 change,
                 caller: caller.clone(),
                 received,
+                is_late,
                 outcome: Mutex::default(),
             });
             let result = guarded(attempt.clone(), pin!(operation(change))).await;
@@ -162,6 +165,8 @@ struct Attempt {
     change: Change,
     caller: Caller,
     received: Time,
+    /// Whether the request may have waited for long in the kernel's queue.
+    is_late: bool,
     outcome: Mutex<Outcome>,
 }
 
@@ -205,8 +210,8 @@ impl Attempt {
     fn may_be_unchecked(&self, subject: &Subject<'_>, known: &KnownRights) -> bool {
         let may_be_replaced = sticky_entry(subject).is_some_and(|(directory, name)| {
             let name = (ino_out(directory.ino), name);
-            self.rights.observe(&directory).was_revoked
-                && !self.rights.names.lock().resolves_to(name, Target::of(&subject.file))
+            let is_known = || self.rights.names.lock().resolves_to(name, Target::of(&subject.file));
+            self.rights.observe(&directory).was_revoked && (self.is_late || !is_known())
         });
         may_be_replaced
             || known.was_revoked && self.change.changes_protection(subject)

@@ -54,10 +54,12 @@ impl Sessions {
             earlier.await;
             first.run().await
         });
+        let mut holds = self.holds_mapped_writes.subscribe();
         let written = tokio::select! {
             biased;
             written = &mut attempt => Some(written),
             () = write.fs.wait_for_lapse() => None,
+            _ = holds.wait_for(|holds| *holds) => None,
         };
         let Some(written) = written else {
             self.held_writes.hold(&self.world, ino, Arc::clone(self).finish_held(write, attempt));

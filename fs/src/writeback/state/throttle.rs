@@ -26,6 +26,11 @@ const MIN_LINK_LIMIT: u64 = 2 << 20;
 pub(crate) const MAX_WINDOW_PER_CHUNK: u64 = 32 << 20;
 /// The bytes that small files may add beyond the limit, between two admissions of waiting writers.
 const SMALL_WRITE_CREDIT: u64 = 2 << 20;
+/// The kernel's dirty pages may take the disk this many times as long as the mount's own.
+const KERNEL_BACKLOGS: u64 = 10;
+/// What the kernel may hold before the link has been measured, which small writes never do. The
+/// slowest supported link sends it in about a minute.
+const INITIAL_KERNEL_LIMIT: u64 = 32 << 20;
 
 /// The dirty limit of a mount, and the writers that wait for it. Sizes are bytes of cache memory.
 pub(crate) struct Throttle {
@@ -37,6 +42,7 @@ pub(crate) struct Throttle {
     limit: u64,
     /// The limit that the rate of the link sets.
     link_limit: u64,
+    is_link_measured: bool,
     /// Flushed by running jobs. The pages stay dirty until their job ends.
     flushed_in_jobs: u64,
     flushed_total: u64,
@@ -58,6 +64,7 @@ impl Default for Throttle {
             measured: false,
             limit: INITIAL_LIMIT,
             link_limit: u64::MAX,
+            is_link_measured: false,
             flushed_in_jobs: 0,
             flushed_total: 0,
             shrinking: None,
@@ -87,6 +94,7 @@ impl Throttle {
     /// Takes the block client's measurement of its writes.
     pub(crate) fn follow(&mut self, flow: Option<Flow>) {
         self.link_limit = flow.map_or(u64::MAX, |it| it.bytes_in(LINK_BACKLOG).max(MIN_LINK_LIMIT));
+        self.is_link_measured = flow.is_some_and(|it| it.advanced > Time::ZERO);
     }
 
     /// The part of `dirty` that the disk has yet to write.
@@ -102,6 +110,20 @@ impl Throttle {
     /// Whether writers may add to `dirty` bytes of dirty data.
     pub(crate) fn has_room(&self, dirty: u64, capacity: u64) -> bool {
         dirty < hard_limit(capacity) && self.backlog(dirty) < self.limit(capacity)
+    }
+
+    /// Whether a write that was admitted may still add to `dirty`. All waiting writes are admitted
+    /// together, and a program can have any number in flight.
+    pub(crate) fn has_room_for_admitted(&self, dirty: u64, capacity: u64) -> bool {
+        self.backlog(dirty) < 2 * self.limit(capacity)
+    }
+
+    /// The limit for the pages that programs have changed through mappings, and that only the kernel
+    /// has (`docs/internals/kernel-caches.md#dirty-pages`).
+    pub(crate) fn kernel_limit(&self, capacity: u64) -> u64 {
+        let least = if self.is_link_measured { 0 } else { INITIAL_KERNEL_LIMIT };
+        let for_link = self.link_limit.max(least);
+        (KERNEL_BACKLOGS * self.limit.max(self.target)).min(for_link).min(capacity)
     }
 
     /// Registers a waiting writer, which is admitted when [`Throttle::round`] exceeds the result.
@@ -211,6 +233,27 @@ mod tests {
     use super::*;
 
     const CAPACITY: u64 = 512 << 20;
+
+    /// The lock service allows a revocation at least 60 s.
+    #[test]
+    fn all_dirty_data_crosses_a_ten_times_slower_link_in_a_minute() {
+        for (rate, capacity) in [1 << 20, 12 << 20, 120 << 20, 1200 << 20]
+            .into_iter()
+            .flat_map(|rate| [16 << 20, CAPACITY, 64 << 30].map(|capacity| (rate, capacity)))
+        {
+            let mut throttle = Throttle::default();
+            throttle.follow(Some(Flow { rate, latency: Duration::ZERO, advanced: Time(1) }));
+            (0..20).for_each(|_| throttle.record_sample(rate, TARGET_BACKLOG, capacity));
+            let is_full = |dirty: &u64| !throttle.has_room_for_admitted(*dirty, capacity);
+            let own = (0..).step_by(1 << 20).find(is_full).unwrap();
+            let kernel = throttle.kernel_limit(capacity);
+            assert!(own + kernel <= 60 * rate / 10, "{rate}, {capacity}: {own} + {kernel}");
+            assert!(
+                (rate.min(capacity)..=capacity).contains(&kernel),
+                "{rate}, {capacity}: {kernel}"
+            );
+        }
+    }
 
     #[test]
     fn shrinking_is_gradual_and_ends() {

@@ -111,8 +111,20 @@ impl Connection for Linux {
         self.notifier.fail_io_if_saturated();
     }
 
+    fn delays_requests(&self) -> bool {
+        internal::delays_requests(&self.notifier)
+    }
+
     fn size_probe(self: Arc<Self>, reader: Process, file: FileId) -> Box<dyn SizeProbe> {
-        Box::new(Probe { linux: self, reader, file, descriptor: None, opening: None })
+        let urgency = internal::begin_urgency(&self.notifier);
+        Box::new(Probe {
+            linux: self,
+            reader,
+            file,
+            descriptor: None,
+            opening: None,
+            _urgency: urgency,
+        })
     }
 
     async fn set_atime(
@@ -161,6 +173,8 @@ struct Probe {
     /// That of the latest measurement.
     descriptor: Option<Descriptor>,
     opening: Option<(OwnCall<Descriptor>, AliasGuard)>,
+    /// A READ fails if the probe's own requests are late.
+    _urgency: internal::Urgency,
 }
 
 impl Probe {

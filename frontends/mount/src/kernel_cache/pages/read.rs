@@ -13,7 +13,7 @@ use super::PageCache;
 use crate::{
     bug::InternalBug,
     convert::{ino_in, ino_out},
-    descriptors::OpenFile,
+    descriptors::{DIRECT, OpenFile},
     kernel_cache::{
         in_flight::{IoKind, Range},
         kernel::{Measurement, SizeProbe},
@@ -66,7 +66,7 @@ impl PageCache {
     /// Serves a READ whose pages the kernel has locked, and will cache.
     pub(crate) async fn read_pages(
         &self,
-        file @ (ino, _): OpenFile,
+        file @ (ino, handle): OpenFile,
         range: Range,
         process: Process,
     ) -> Result<Vec<Bytes>> {
@@ -83,7 +83,12 @@ impl PageCache {
         let read = read.await;
         let ended = self.world.clock.now();
         self.lookups.with(ino, |inode| inode.file.note_read_end(range, read.is_ok(), now, ended));
-        read.inspect(|_| self.sessions.fs().drop_behind(ino_in(ino), range.0, length))
+        // The kernel drops a file's pages whenever a direct descriptor is mapped, so the mount's own copy
+        // is no duplicate then.
+        if read.is_ok() && handle & DIRECT == 0 {
+            self.sessions.fs().drop_behind(ino_in(ino), range.0, length);
+        }
+        read
     }
 
     /// Whether the kernel may fill `padding` with zeros now. A direct write that waits for a locked page

@@ -90,6 +90,10 @@ impl Connection for Model {
 
     fn fail_io_if_saturated(&self) {}
 
+    fn delays_requests(&self) -> bool {
+        false
+    }
+
     fn size_probe(self: Arc<Self>, _: Process, _: FileId) -> Box<dyn SizeProbe> {
         Box::new(self)
     }
