@@ -25,6 +25,7 @@ pub use crate::{
     path::escaped_path,
     prefetch::without_lock_prefetch,
     snapshots::listing::{ListedSnapshot, SnapshotListing, UndoReply},
+    state::contention::{MovingLock, SharingPattern},
     tree_scan::{TreeEntry, scan_tree},
     txn::guard::{ExpectedFiles, FileId, Guard, Subject, guarded},
 };
@@ -80,6 +81,12 @@ pub fn kernel_dirty_limit(fs: &Fs) -> u64 {
 #[must_use]
 pub fn lease_left(fs: &Fs) -> Duration {
     fs.ctx.valid_until().since(fs.ctx.world.clock.now())
+}
+
+/// At most `limit` files whose locks keep moving, most frequent first.
+#[must_use]
+pub fn moving_locks(fs: &Fs, limit: usize) -> Vec<MovingLock> {
+    fs.ctx.state.lock().contention.moving_locks(limit, fs.ctx.world.clock.now())
 }
 
 /// An attribute like those of [`crate::control`], with an empty value. A directory has it only while

@@ -14,6 +14,7 @@ use lockservice::{
     advisory::{AdvisoryLockRow, ByteRange},
     message::{LockRow, LockRows, WaiterRow},
 };
+use monitor::ContendedFile;
 use serde_json::{Value, json};
 use world::{Time, World};
 
@@ -42,7 +43,7 @@ pub(crate) async fn locks(
         "locks": rows.locks.iter().map(|row| lock_json(row, &names)).collect::<Value>(),
         "waiters": rows.waiters.iter().map(|row| waiter_json(row, &names)).collect::<Value>(),
         "advisory": rows.claims.iter().map(|row| advisory_json(row, &names)).collect::<Value>(),
-        "contended": names.contended_files(),
+        "contended": names.contended_files().iter().map(|file| contended_json(file, &names)).collect::<Value>(),
         "more": rows.cut,
     }));
     if by_number {
@@ -72,16 +73,33 @@ pub(super) async fn list(
     Ok((rows, Names::new(sessions.or_fail(Kind::Unreachable, || UNREACHABLE.into())?)))
 }
 
+fn print_contended(names: &Names, output: Output) {
+    let mut files = names.contended_files();
+    files.truncate(MAX_CONTENDED_FILES);
+    let cells = |file: &ContendedFile| {
+        vec![file.path.clone(), file.moves.to_string(), file.clients.join(", ")]
+    };
+    output.heading("contended");
+    output.table(&["path", "moves", "between"], files.iter().map(cells).collect());
+    for file in &files {
+        if let Some(remedy) = names.remedy(file) {
+            output.line(&format!("  {}: {remedy}", output::printable(&file.path)));
+        }
+    }
+}
+
+fn contended_json(file: &ContendedFile, names: &Names) -> Value {
+    let mut value = json!(file);
+    value["remedy"] = json!(names.remedy(file));
+    value
+}
+
 fn print_files(rows: &LockRows, names: &Names, output: Output) {
     let clients = |sessions: Vec<SessionId>| {
         let all: Vec<String> = sessions.into_iter().map(|session| names.client(session)).collect();
         if all.is_empty() { "-".to_owned() } else { all.join(", ") }
     };
-    let contended = names.contended_files().into_iter().take(MAX_CONTENDED_FILES);
-    let contended =
-        contended.map(|file| vec![file.path, file.moves.to_string(), file.clients.join(", ")]);
-    output.heading("contended");
-    output.table(&["path", "moves", "between"], contended.collect());
+    print_contended(names, output);
     let waiter = |row: &WaiterRow| {
         let (path, client) = (names.describe(row.need), names.client(row.session));
         vec![

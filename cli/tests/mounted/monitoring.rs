@@ -2,6 +2,7 @@
 
 mod doctor;
 mod logs;
+mod slow_sharing;
 mod usage;
 pub(crate) mod warnings;
 

@@ -2,6 +2,7 @@
 //! entry, and the stats that `plumeria status` shows.
 
 pub mod client_report;
+pub(crate) mod slow_sharing;
 
 use std::{
     path::Path,
@@ -25,7 +26,10 @@ use parking_lot::Mutex;
 use serde_json::json;
 use world::{Task, World, internal::background};
 
-use self::client_report::KernelMonitor;
+use self::{
+    client_report::KernelMonitor,
+    slow_sharing::{PATTERNS_KEY, Patterns, Warnings},
+};
 use crate::membership;
 
 /// How often the stats for `plumeria status` are refreshed.
@@ -230,7 +234,10 @@ impl Hooks for StatusPublisher {
 impl StatusPublisher {
     /// Periodically refreshes the stats that the clerk sends with its lease renewals.
     async fn report_stats(self, clerk: Arc<Clerk>, disk: Arc<dyn VirtualDisk>, fs: Arc<Fs>) {
+        let mut warnings = Warnings::default();
         loop {
+            let moving = fs::internal::moving_locks(&fs, client_report::MAX_FILES);
+            let patterns: Patterns = moving.iter().map(|it| (it.ino.0, it.pattern)).collect();
             let (stats, traffic) = (fs.stats(), disk.traffic());
             let requests = traffic.reads + traffic.writes + traffic.flushes + traffic.discards;
             let report = json!({
@@ -255,12 +262,12 @@ impl StatusPublisher {
                 "discards": traffic.discards,
                 "schedule_failure": self.schedule_failure.lock().clone(),
                 Tasks::KEY: Tasks::current(),
+                PATTERNS_KEY: patterns,
             });
             let kernel = self.identity.kernel_monitor.get().map(Box::as_ref);
-            clerk.report(client_report::encode(
-                report,
-                client_report::collect(&self.world, &fs, kernel),
-            ));
+            let details = client_report::collect(&self.world, &fs, kernel);
+            warnings.log(&moving, &details.paths, self.world.clock.now());
+            clerk.report(client_report::encode(report, details));
             self.world.clock.sleep(REPORT_INTERVAL).await;
         }
     }

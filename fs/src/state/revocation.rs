@@ -4,8 +4,8 @@ use lockservice::{Mode, Name, Span};
 use world::Time;
 
 use crate::{
-    layout::{geometry::InodeNo, span::inodes_in},
-    state::{State, gates::GateId},
+    layout::{geometry::InodeNo, inode::FileType, span::inodes_in},
+    state::{State, contention::Sighting, gates::GateId},
 };
 
 /// A revocation in progress, and the facts that decide its steps.
@@ -36,7 +36,12 @@ impl State {
         if let Some(ino) = InodeNo::of_lock(span.start())
             && span == Span::one(ino.lock())
         {
-            self.contention.record_revocation(ino, now);
+            let sighting = self.cache.inode(ino).map(|cached| Sighting {
+                ctime: cached.inode.ctime,
+                is_directory: cached.inode.file_type() == Some(FileType::Directory),
+                is_read_exclusively: cached.size > 0 && self.open_files.is_mapped(ino),
+            });
+            self.contention.record_revocation(ino, sighting, now);
         }
         self.prefetch.entry_locks.reset();
         if let Some(inodes) = inodes_in(span) {

@@ -5,7 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fs::layout::geometry::{self, InodeNo};
+use fs::{
+    internal::SharingPattern,
+    layout::geometry::{self, InodeNo},
+};
 use lockservice::{Name, Namespace, SessionId, Span, message::LockRow};
 use monitor::{ClusterState, ContendedFile};
 use runtime::internal::writer_lock::LOCK_RAW_WRITER;
@@ -16,6 +19,8 @@ pub(crate) struct Names {
     /// Has only the sessions.
     cluster: ClusterState,
     clients: BTreeMap<u64, String>,
+    /// What each session knows about the locks that keep moving, by inode number.
+    patterns: Vec<(u64, SharingPattern)>,
 }
 
 impl Names {
@@ -24,6 +29,7 @@ impl Names {
         let sessions = rows.iter().filter_map(observer::session).collect();
         Self {
             cluster: ClusterState { sessions, ..ClusterState::default() },
+            patterns: rows.iter().flat_map(|row| row.patterns.clone()).collect(),
             clients: rows.into_iter().map(|row| (row.session, row.location)).collect(),
         }
     }
@@ -35,6 +41,12 @@ impl Names {
 
     pub(super) fn contended_files(&self) -> Vec<ContendedFile> {
         self.cluster.contended_files()
+    }
+
+    /// What would keep the lock of `file` from moving, if a client knows.
+    pub(super) fn remedy(&self, file: &ContendedFile) -> Option<&'static str> {
+        let seen = self.patterns.iter().filter(|(inode, _)| self.path(*inode) == file.path);
+        seen.map(|(_, pattern)| *pattern).min().map(SharingPattern::remedy)
     }
 
     pub(super) fn path(&self, inode: u64) -> String {

@@ -13,7 +13,7 @@ use crate::{mount_state::MountState, reporting};
 /// The key of the [`ClientReport`] in the stats of a lease renewal.
 pub const MONITOR_KEY: &str = "monitor";
 /// The most contended, awaited and advisory-locked files that are named, of each kind.
-const MAX_FILES: usize = 16;
+pub(crate) const MAX_FILES: usize = 16;
 /// A longer path loses its beginning.
 const MAX_PATH_BYTES: usize = 300;
 /// The lock service refuses a renewal with more than 64 KiB of stats, which would end the session.

@@ -6,7 +6,10 @@ use std::time::Duration;
 use blockstore::map::{ServerInfo, ServerState};
 use lockservice::{Name, SessionVolume, message::Kind};
 use monitor::{ClientReport, SessionState, internal::Tasks};
-use runtime::session::client_report::MONITOR_KEY;
+use runtime::{
+    internal::{PATTERNS_KEY, Patterns},
+    session::client_report::MONITOR_KEY,
+};
 use serde_json::{Value, json};
 use wire::rights::MAIN_VOLUME;
 
@@ -152,6 +155,8 @@ pub struct SessionRow {
     pub stats: Value,
     /// The metrics and paths from that renewal.
     pub latest: ClientReport,
+    /// Why locks keep moving, by the inode numbers of `latest`.
+    pub patterns: Patterns,
     pub(crate) tasks: Option<Tasks>,
 }
 
@@ -165,7 +170,14 @@ impl From<lockservice::message::SessionRow> for SessionRow {
         let latest = stats.as_object_mut().and_then(|stats| stats.remove(MONITOR_KEY));
         let latest = latest.and_then(|latest| serde_json::from_value(latest).ok());
         let latest = latest.unwrap_or_default();
+        let patterns = stats.as_object_mut().and_then(|stats| stats.remove(PATTERNS_KEY));
+        let patterns: Patterns =
+            patterns.and_then(|it| serde_json::from_value(it).ok()).unwrap_or_default();
         let profile = row.client.profile();
+        let number = |inode| {
+            profile.volume.as_ref().map_or(inode, |it| it.namespace.translate(Name(inode)).0)
+        };
+        let patterns = patterns.into_iter().map(|(inode, it)| (number(inode), it)).collect();
         let (latest, suffix) = match &profile.volume {
             Some(volume) => (qualify(latest, volume), format!(" (volume {})", volume.name)),
             None => (latest, String::new()),
@@ -187,6 +199,7 @@ impl From<lockservice::message::SessionRow> for SessionRow {
             stats,
             tasks,
             latest,
+            patterns,
         }
     }
 }
