@@ -1,7 +1,8 @@
-//! A file system under test: Plumeria, MooseFS, JuiceFS, bindfs or a local directory.
+//! A file system under test: Plumeria, MooseFS, CephFS, JuiceFS, bindfs or a local directory.
 //!
 //! Each lives in its own directory, and is unmounted, stopped and removed on drop.
 
+pub(crate) mod cephfs;
 pub(crate) mod juicefs;
 pub(crate) mod moosefs;
 pub(crate) mod seaweedfs;
@@ -40,6 +41,7 @@ pub(crate) enum Backend {
     /// The path is that of the `plumeria` binary.
     Plumeria(PathBuf),
     MooseFs,
+    CephFs,
     JuiceFs(juicefs::Storage),
     Bindfs,
     Local,
@@ -122,6 +124,7 @@ impl Cluster {
                 tcp::start(&mut self.launcher, &self.network.servers(), layout)?;
             }
             Backend::MooseFs => moosefs::start(&mut self.launcher, &self.network)?,
+            Backend::CephFs => cephfs::start(&mut self.launcher, &self.network)?,
             Backend::JuiceFs(storage) => juicefs::start(&mut self.launcher, &client, storage)?,
             Backend::Bindfs => {}
             Backend::Local => return Ok(()),
@@ -206,6 +209,7 @@ impl Cluster {
                 return Ok(mount);
             }
             Backend::MooseFs => moosefs::mount(host, &self.network, &path, &log)?,
+            Backend::CephFs => cephfs::mount(&self.launcher, host, &path, &log)?,
             Backend::JuiceFs(_) => juicefs::mount(&self.launcher, host, &path, &log)?,
             Backend::Bindfs => Process::start(
                 Command::new("bindfs").arg("-f").arg(self.launcher.path("data")).arg(&path),

@@ -1,5 +1,6 @@
-//! Compares Plumeria with MooseFS, JuiceFS, bindfs and the local disk.
+//! Compares Plumeria with MooseFS, CephFS, JuiceFS, bindfs and the local disk.
 
+mod arrays;
 mod chart;
 mod data_set;
 mod databases;
@@ -15,6 +16,7 @@ mod sections;
 mod shared_files;
 mod single_mount;
 mod table;
+mod teams;
 mod workloads;
 
 use std::{

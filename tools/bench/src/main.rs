@@ -40,9 +40,9 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Compare Plumeria with MooseFS, JuiceFS, bindfs and the local disk (default).
+    /// Compare Plumeria with MooseFS, CephFS, JuiceFS, bindfs and the local disk (default).
     ///
-    /// Plumeria runs as three coordinators and three block servers on TCP. MooseFS, JuiceFS,
+    /// Plumeria runs as three coordinators and three block servers on TCP. MooseFS, CephFS, JuiceFS,
     /// `--round-trip` and the workloads with cold caches need root. The exit code is 1 if Plumeria
     /// returns stale or damaged data.
     #[command(args_override_self = true)]

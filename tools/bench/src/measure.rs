@@ -24,7 +24,7 @@ pub(crate) fn join<T>(thread: ScopedJoinHandle<'_, Result<T>>) -> Result<T> {
     thread.join().ok().context("a workload thread panicked")?
 }
 
-/// A read-only mapping of a whole file, which must not be empty and must not change.
+/// A mapping of a whole file, which must not be empty and which nothing else may change.
 pub(crate) struct Mapping {
     address: *mut libc::c_void,
     length: usize,
@@ -33,11 +33,25 @@ pub(crate) struct Mapping {
 #[expect(unsafe_code, reason = "rustix has no safe mappings")]
 impl Mapping {
     pub(crate) fn new(file: &fs::File) -> Result<Self> {
+        Self::with(file, ProtFlags::READ, MapFlags::PRIVATE)
+    }
+
+    /// A mapping whose stores change the file.
+    pub(crate) fn shared(file: &fs::File) -> Result<Self> {
+        Self::with(file, ProtFlags::READ | ProtFlags::WRITE, MapFlags::SHARED)
+    }
+
+    fn with(file: &fs::File, protection: ProtFlags, flags: MapFlags) -> Result<Self> {
         let length = usize::try_from(file.metadata()?.len())?;
         // SAFETY: the kernel chooses the address.
-        let address =
-            unsafe { mmap(ptr::null_mut(), length, ProtFlags::READ, MapFlags::PRIVATE, file, 0)? };
+        let address = unsafe { mmap(ptr::null_mut(), length, protection, flags, file, 0)? };
         Ok(Self { address, length })
+    }
+
+    /// Only a [shared](Self::shared) mapping can be written.
+    pub(crate) fn bytes_mut(&mut self) -> &mut [u8] {
+        // SAFETY: the range is mapped until the drop, and nothing else uses the file meanwhile.
+        unsafe { std::slice::from_raw_parts_mut(self.address.cast(), self.length) }
     }
 
     pub(crate) fn bytes(&self) -> &[u8] {

@@ -8,13 +8,14 @@ use super::{
 };
 
 /// Each panel's reference system, and the x coordinate at which both are equally fast.
-const PANELS: [(System, f64); 4] = [
+const PANELS: [(System, f64); 5] = [
     (System::MooseFs, 510.0),
-    (System::JuiceFs, 770.0),
-    (System::JuiceFsOnS3, 1030.0),
-    (System::Bindfs, 1290.0),
+    (System::CephFs, 770.0),
+    (System::JuiceFs, 1030.0),
+    (System::JuiceFsOnS3, 1290.0),
+    (System::Bindfs, 1550.0),
 ];
-const WIDTH: usize = 1440;
+const WIDTH: usize = 1700;
 const MARGIN: usize = 16;
 const LABEL_RIGHT: usize = 385;
 const HEADER_HEIGHT: usize = 56;

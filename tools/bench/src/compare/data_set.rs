@@ -39,6 +39,7 @@ const FILES_PER_DIRECTORY: u64 = 1_000;
 const WORKERS: usize = 8;
 /// An epoch of the data loader ends after this time, even if files are left.
 const MAX_EPOCH_TIME: Duration = Duration::from_secs(20);
+const FREEING_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 fn directory_of(root: &Path, number: u64) -> PathBuf {
     root.join(format!("dir-{:04}", number / FILES_PER_DIRECTORY))
@@ -153,28 +154,38 @@ fn walk(root: &Path, count: u64) -> Result<f64> {
     })
 }
 
-/// Walks the files twice and removes them. Returns the rate of the second walk, and the
-/// microseconds for the removal of one file.
-fn walk_and_remove(root: &Path, count: u64) -> Result<[f64; 2]> {
+/// Runs `du` on another mount's view of the files, walks them twice and removes them. Returns the rate
+/// of the second walk, and the microseconds for the removal of one file.
+fn walk_and_remove(root: &Path, on_other_mount: &Path, count: u64) -> Result<[f64; 2]> {
+    run_checked(Command::new("du").arg("-s").arg(on_other_mount).stdout(Stdio::null()))?;
     walk(root, count)?;
     let second_walk = walk(root, count)?;
     supervisor::extend_deadline()?;
-    let removal = timed(|| run_checked(Command::new("rm").arg("-rf").arg(root)))?;
+    let parent = root.parent().context("the files have no directory")?;
+    let free_inodes = || rustix::fs::statvfs(parent).map(|space| space.f_ffree);
+    let afterwards = free_inodes()? + count;
+    let removal = timed(|| {
+        run_checked(Command::new("rm").arg("-rf").arg(root))?;
+        // A mount frees files in the background, and starts only after a short removal has ended.
+        while free_inodes()? < afterwards {
+            thread::sleep(FREEING_POLL_INTERVAL);
+        }
+        Ok(())
+    })?;
     Ok([second_walk, removal * 1e6 / count as f64])
 }
 
 /// Creates, walks and removes a small and a large set of files on one mount. While the large set
-/// exists, the mount also writes and reads a large file, and another mount runs `du`.
+/// exists, the mount also writes and reads a large file.
 pub(super) fn many_files(input: &Input, cluster: &Cluster, name: &str) -> Result<Vec<f64>> {
     let mount = cluster.mount("many")?;
     let (root, count) = (mount.path.join(name), input.percent_of_files(MANY_FILES));
+    let on_other_mount = cluster.mounted().join(name);
     create(&root, count / 10, TINY_BYTES, |_| Ok(()))?;
-    let [few_walk, few_removal] = walk_and_remove(&root, count / 10)?;
+    let [few_walk, few_removal] = walk_and_remove(&root, &on_other_mount, count / 10)?;
     create(&root, count, TINY_BYTES, |_| Ok(()))?;
     large_file::write_and_read(&mount.path, 2 * input.mib)?;
-    let mut du = Command::new("du");
-    run_checked(du.arg("-s").arg(cluster.mounted().join(name)).stdout(Stdio::null()))?;
-    let [all_walk, all_removal] = walk_and_remove(&root, count)?;
+    let [all_walk, all_removal] = walk_and_remove(&root, &on_other_mount, count)?;
     let peak = peak_memory_of(mount.pid)? as f64 / f64::from(1 << 20);
     Ok(vec![peak, few_walk, all_walk, few_removal, all_removal])
 }

@@ -10,7 +10,7 @@ use super::{
     sections::SECTIONS,
     table::{self, Format, Report},
 };
-use crate::cluster::{juicefs, moosefs, seaweedfs};
+use crate::cluster::{cephfs, juicefs, moosefs, seaweedfs};
 
 /// The chart's path, relative to the page.
 const CHART: &str = "images/benchmarks.svg";
@@ -81,6 +81,7 @@ fn describe_run(report: &Report, options: &CompareOptions) -> Result<String> {
                 format!("{} (`{}`)", version_of(baseline)?, baseline.file_name()?.display())
             }
             System::MooseFs => moosefs::version()?,
+            System::CephFs => cephfs::version()?,
             System::JuiceFs => juicefs::version()?,
             System::JuiceFsOnS3 => return Some(format!("SeaweedFS {}", seaweedfs::version()?)),
             System::Bindfs | System::Local => return None,

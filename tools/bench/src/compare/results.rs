@@ -14,6 +14,8 @@ pub(super) enum System {
     Baseline,
     #[value(name = "moosefs")]
     MooseFs,
+    #[value(name = "cephfs")]
+    CephFs,
     #[value(name = "juicefs")]
     JuiceFs,
     #[value(name = "juicefs-s3")]
@@ -23,10 +25,11 @@ pub(super) enum System {
 }
 
 impl System {
-    pub(super) const ALL: [Self; 7] = [
+    pub(super) const ALL: [Self; 8] = [
         Self::Plumeria,
         Self::Baseline,
         Self::MooseFs,
+        Self::CephFs,
         Self::JuiceFs,
         Self::JuiceFsOnS3,
         Self::Bindfs,
@@ -39,6 +42,7 @@ impl System {
             Self::Plumeria => "Plumeria",
             Self::Baseline => "baseline",
             Self::MooseFs => "MooseFS",
+            Self::CephFs => "CephFS",
             Self::JuiceFs => "JuiceFS",
             Self::JuiceFsOnS3 => "JuiceFS on S3",
             Self::Bindfs => "bindfs",

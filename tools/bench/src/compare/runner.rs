@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     cluster::{
-        Backend, Cluster, Layout, TestDir,
+        Backend, Cluster, Layout, TestDir, cephfs,
         juicefs::{self, Storage},
         moosefs, seaweedfs,
     },
@@ -64,6 +64,7 @@ impl<'a> Runner<'a> {
         systems.retain(|system| {
             let available = match system {
                 System::MooseFs => moosefs::check_available(),
+                System::CephFs => cephfs::check_available(),
                 System::JuiceFs => juicefs::check_available(),
                 System::JuiceFsOnS3 => {
                     juicefs::check_available().and_then(|()| seaweedfs::check_available())
@@ -96,7 +97,7 @@ impl<'a> Runner<'a> {
             (divisor, round_trip) =
                 (DELAYED_SIZE_DIVISOR, Some((wanted, network.measure_round_trip()?)));
             // The data of the others does not cross the network. This section is the last one.
-            let networked = [System::Plumeria, System::Baseline, System::MooseFs];
+            let networked = [System::Plumeria, System::Baseline, System::MooseFs, System::CephFs];
             self.systems.retain(|system| networked.contains(system));
             self.delayed = Some(network);
         }
@@ -253,6 +254,7 @@ impl<'a> Runner<'a> {
                 self.options.baseline.as_ref().context("no baseline")?.canonicalize()?,
             ),
             System::MooseFs => Backend::MooseFs,
+            System::CephFs => Backend::CephFs,
             System::JuiceFs => Backend::JuiceFs(Storage::Directory),
             System::JuiceFsOnS3 => Backend::JuiceFs(Storage::S3),
             System::Bindfs => Backend::Bindfs,
@@ -260,9 +262,9 @@ impl<'a> Runner<'a> {
         };
         let network = match &self.delayed {
             Some(network) => Arc::clone(network),
-            // The MooseFS master rejects chunk servers at 127.0.0.0/8, and JuiceFS must not reach
-            // other machines.
-            None if matches!(backend, Backend::MooseFs | Backend::JuiceFs(_))
+            // The MooseFS master rejects chunk servers at 127.0.0.0/8, Ceph has fixed ports, and
+            // JuiceFS must not reach other machines.
+            None if matches!(backend, Backend::MooseFs | Backend::CephFs | Backend::JuiceFs(_))
                 || layout.server_rate.is_some() =>
             {
                 Arc::new(Network::private_loopback()?)

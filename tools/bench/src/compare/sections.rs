@@ -2,6 +2,7 @@
 
 use super::{
     Input,
+    arrays::array_mib,
     data_set::{LOADER_FILES, MANY_FILES},
     large_file::MAX_RANDOM_FILE_MIB,
     pauses::TREES,
@@ -99,6 +100,12 @@ pub(super) const SECTIONS: &[Section] = &[
         title: "Two mounts in turns",
         workloads: &["handoff", "appends", "creates", "reopen", "counter"],
         sizes: files,
+    },
+    Section {
+        name: "one-tree",
+        title: "Many machines in one tree",
+        workloads: &["array-job", "changing-walks", "arrays"],
+        sizes: |input| format!("{} The array has {} MiB.", files(input), array_mib(input)),
     },
     Section {
         name: "overhead",

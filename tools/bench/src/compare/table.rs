@@ -13,7 +13,8 @@ use super::{
 };
 
 /// The systems whose figure is bold in Markdown if it is better than Plumeria's.
-const PEERS: [System; 4] = [System::MooseFs, System::JuiceFs, System::JuiceFsOnS3, System::Bindfs];
+const PEERS: [System; 5] =
+    [System::MooseFs, System::CephFs, System::JuiceFs, System::JuiceFsOnS3, System::Bindfs];
 
 /// The results of one section.
 pub(super) struct Report {
@@ -202,7 +203,7 @@ Wrong results on Plumeria: none. Wrong results on MooseFS: 7 stale reads.
     fn json_keeps_the_released_keys() {
         let expected = json!({
             "what": "appends", "plumeria": 8000.0, "bindfs": null, "local": null,
-            "moosefs": 400.0, "juicefs": null, "juicefs_on_s3": null, "baseline": null,
+            "moosefs": 400.0, "cephfs": null, "juicefs": null, "juicefs_on_s3": null, "baseline": null,
             "rounds": 3, "round_trip_ms": null,
             "goal": "none", "value": null, "reached": null, "required": null, "target": null,
         });

@@ -4,12 +4,12 @@ use anyhow::Result;
 
 pub(super) use super::results::Row;
 use super::{
-    Input, data_set, databases, large_file, limits, multi_mount, pauses,
+    Input, arrays, data_set, databases, large_file, limits, multi_mount, pauses,
     results::{
         Kind,
-        System::{self, Baseline, Bindfs, JuiceFs, JuiceFsOnS3, Local, MooseFs, Plumeria},
+        System::{self, Baseline, Bindfs, CephFs, JuiceFs, JuiceFsOnS3, Local, MooseFs, Plumeria},
     },
-    shared_files, single_mount,
+    shared_files, single_mount, teams,
 };
 use crate::cluster::{Cluster, Layout, TestDir};
 
@@ -37,7 +37,7 @@ impl Workload {
             (name, JuiceFsOnS3) => BULK_DATA.contains(&name),
             ("one-copy", _) => system == JuiceFs,
             (name, _) if PLUMERIA_ONLY.contains(&name) => false,
-            (_, MooseFs | JuiceFs) => true,
+            (_, MooseFs | CephFs | JuiceFs) => true,
             (_, Bindfs | Local) => matches!(self.run, Run::Everywhere(_)),
         }
     }
@@ -49,7 +49,7 @@ impl Workload {
             "one-copy" => Some(Layout { copies: 1, ..Layout::USUAL }),
             "six-servers" => Some(limits::SIX_SERVERS),
             "stream" | "random" | "misses" | "mapped" | "neighbour" | "loader" | "disk-cache"
-            | "many-files" | "mutex" | "pgbench" | "frozen" => Some(Layout::USUAL),
+            | "many-files" | "mutex" | "pgbench" | "frozen" | "arrays" => Some(Layout::USUAL),
             _ => None,
         }
     }
@@ -247,8 +247,8 @@ pub(super) const WORKLOADS: &[Workload] = &[
             cost("peak resident memory of the daemon, MiB"),
             rate("second walk of a tenth of the files, files/s"),
             rate("second walk of all files, files/s"),
-            cost("rm -rf of a tenth of the files, us/file"),
-            cost("rm -rf of all files, us/file"),
+            cost("rm -rf and freeing of a tenth of the files, us/file"),
+            cost("rm -rf and freeing of all files, us/file"),
         ],
         run: Run::Mounts(data_set::many_files),
     },
@@ -310,6 +310,30 @@ pub(super) const WORKLOADS: &[Workload] = &[
             errors("wrong records after alternating opens"),
         ],
         run: Run::Mounts(shared_files::reopen),
+    },
+    Workload {
+        name: "array-job",
+        rows: &[
+            rate("eight mounts create in one directory, files/s"),
+            errors("lost results of eight mounts"),
+        ],
+        run: Run::Mounts(teams::array_job),
+    },
+    Workload {
+        name: "changing-walks",
+        rows: &[
+            rate("cp -al of another mount's files, 1/s"),
+            rate("chmod -R of another mount's files, 1/s"),
+        ],
+        run: Run::Mounts(teams::changing_walks),
+    },
+    Workload {
+        name: "arrays",
+        rows: &[
+            cost("six passes over a mapped array and msync, s"),
+            cost("eight mappings of another mount's new file, s"),
+        ],
+        run: Run::Mounts(arrays::arrays),
     },
     Workload {
         name: "messages",
