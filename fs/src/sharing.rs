@@ -1,6 +1,20 @@
-//! How mounts share an inode without moving its lock for each access: `loans` for readers,
-//! forwarded `appends`, and `turns` for writers. `policy` chooses among these and the lock, and
-//! `peer` carries the requests between mounts.
+//! Lets mounts share an inode without moving its lock for each access (`docs/internals/sharing.md`).
+//!
+//! Before a lock moves, its holder must write its changes to the disk, which takes several syncs. That
+//! is too slow for a file that two mounts use all the time. For example, mount A writes a log, mount B
+//! follows the log, and mount C appends to it. The lock can then stay with A:
+//!
+//! ```text
+//! mount B <── a copy from memory (loan) ── mount A, the holder <── a record to append ── mount C
+//! ```
+//!
+//! | Module | Role |
+//! |---|---|
+//! | `policy` | Chooses between a loan, a forwarded append and the lock, which always works |
+//! | `loans` | Gives readers a copy, and recalls the copy before the inode changes |
+//! | `appends` | Has the holder append another mount's records |
+//! | `turns` | Lets a writer that does need the lock get some work done before the lock moves on |
+//! | `peer` | Carries the requests between mounts |
 
 pub(crate) mod appends;
 mod guesses;

@@ -1,6 +1,24 @@
 //! Keeps the kernel's caches coherent with other mounts (`docs/internals/kernel-caches.md`).
 //!
-//! A module uses only those before it.
+//! The kernel answers programs from its own copies of pages, sizes, attributes and names, and knows
+//! nothing of other mounts. So before another mount may change a file, this mount must make the kernel
+//! stop using its copies. For example, a program here has read a file of 100 bytes, and another mount
+//! wants to append 50:
+//!
+//! ```text
+//! lock service      this mount                         kernel
+//!      │── revoke ──────>│── drop pages and attributes ──>│  forgets the size 100, and the page
+//!      │<─ release ──────│                                │
+//!      │                 │<───────────── GETATTR, READ ───│  the program reads again
+//!      │<─ acquire ──────│── size 150, 150 bytes ────────>│
+//! ```
+//!
+//! This is hard for three reasons. The kernel locks pages and directories while it waits for the
+//! mount, so a notification can deadlock. No notification lowers a size or carries attributes. And the
+//! kernel does not report when it has applied a reply. The mount therefore records what the kernel may
+//! have cached and locked, and most of these modules keep such a record.
+//!
+//! A module uses only the modules above it in this table.
 //!
 //! | Module | Role |
 //! |---|---|
