@@ -13,10 +13,10 @@ Mounts and S3 gateways:
   dirty        cached data that has not been written back";
 
 pub(super) const SERVER_LS: &str = "\
-The volume is divided into chunk groups, and each is replicated on several block servers.
+The volume is divided into placement groups, and each is replicated on several block servers.
 Columns:
-  groups       chunk groups of which the server has a replica
-  backfilling  chunk groups that are still being copied to the server
+  groups       placement groups of which the server has a replica
+  backfilling  placement groups that are still being copied to the server
   backlog      bytes that remain to be copied to the server
   eta          estimated time until the backlog is copied
   weight       relative share of the replicas; unless you have set it, 100 for the median disk size
@@ -31,8 +31,8 @@ States:
 pub(super) const VOLUME_LS: &str = "\
 Columns:
   replicas           copies of each block
-  groups             chunk groups into which the volume is divided
-  incomplete groups  chunk groups that are resyncing or have too few or too many replicas
+  groups             placement groups into which the volume is divided
+  incomplete groups  placement groups that are resyncing or have too few or too many replicas
   free               space that all volumes share, after replication
   kind               file system, or raw disk with its size
   clone of           the name that the source of a clone had

@@ -161,7 +161,7 @@ async fn drain(world: &World, target: &ServerTarget, timeout: Duration, output: 
              background with {} left; `plumeria server ls` shows which servers are \
              down or backfilling",
             target.server,
-            output::count(left, "chunk group")
+            output::count(left, "placement group")
         )
     };
     let stall_timeout = (!target.no_wait).then_some(timeout);
@@ -194,7 +194,7 @@ async fn drain(world: &World, target: &ServerTarget, timeout: Duration, output: 
             "block server {server} is empty: remove it with `plumeria server remove CLUSTER {server}`"
         ),
         Some(journals) => draining(output::count(journals, "journal replica")),
-        None => draining(output::count(left, "chunk group")),
+        None => draining(output::count(left, "placement group")),
     });
     Ok(())
 }

@@ -145,17 +145,17 @@ async fn replicas(
         format!(
             "no progress for {timeout:?}: the change to {replicas} continues in the background, \
              with {} left; `plumeria server ls` shows which servers are down or full",
-            output::count(left, "chunk group")
+            output::count(left, "placement group")
         )
     };
     let stall_timeout = (!request.no_wait).then_some(timeout);
     let left = wait_for_backfill(world, stall_timeout, output, poll, stall_message).await?;
     output.json(&serde_json::json!({"copies": request.copies, "groups_that_lack_copies": left}));
     output.line(&match left {
-        0 => format!("every chunk group has {replicas}"),
+        0 => format!("every placement group has {replicas}"),
         left => format!(
             "the change to {replicas} continues in the background, with {} left",
-            output::count(left, "chunk group")
+            output::count(left, "placement group")
         ),
     });
     Ok(())

@@ -218,7 +218,7 @@ pub async fn wait_for_journals(
 
 /// Describes the remaining work. Servers report no bytes for a group until its copy has begun.
 pub fn describe_backlog(groups: u32, bytes: u64) -> String {
-    let left = format!("{groups} chunk group{}", if groups == 1 { "" } else { "s" });
+    let left = format!("{groups} placement group{}", if groups == 1 { "" } else { "s" });
     match bytes {
         0 => format!("{left} left"),
         bytes => format!("{left} left, {} to copy", monitor::format::bytes(bytes)),
