@@ -6,9 +6,9 @@
 //!
 //! ```text
 //! the program on A has     before the lock moves, A must              module
-//! pages in the kernel ───> have the kernel drop them                  invalidate
-//! a descriptor ──────────> take an open lock, so B does not free it   open_files
-//! an advisory lock ──────> publish it in the lock service             advisory
+//! pages in the kernel ---> have the kernel drop them                  invalidate
+//! a descriptor ----------> take an open lock, so B does not free it   open_files
+//! an advisory lock ------> publish it in the lock service             advisory
 //! ```
 //!
 //! `revoke` and `sharing` call these modules.

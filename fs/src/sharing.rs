@@ -5,7 +5,7 @@
 //! follows the log, and mount C appends to it. The lock can then stay with A:
 //!
 //! ```text
-//! mount B <── a copy from memory (loan) ── mount A, the holder <── a record to append ── mount C
+//! mount B <-- a copy from memory (loan) -- mount A, the holder <-- a record to append -- mount C
 //! ```
 //!
 //! | Module | Role |

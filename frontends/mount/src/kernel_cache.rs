@@ -7,10 +7,10 @@
 //!
 //! ```text
 //! lock service      this mount                         kernel
-//!      │── revoke ──────>│── drop pages and attributes ──>│  forgets the size 100, and the page
-//!      │<─ release ──────│                                │
-//!      │                 │<───────────── GETATTR, READ ───│  the program reads again
-//!      │<─ acquire ──────│── size 150, 150 bytes ────────>│
+//!      |-- revoke ------>|-- drop pages and attributes -->|  forgets the size 100, and the page
+//!      |<- release ------|                                |
+//!      |                 |<------------- GETATTR, READ ---|  the program reads again
+//!      |<- acquire ------|-- size 150, 150 bytes -------->|
 //! ```
 //!
 //! This is hard for three reasons. The kernel locks pages and directories while it waits for the
