@@ -1,6 +1,9 @@
 //! Upgrades locks in batches for walks such as `chmod -R` and `cp -al`. Their lookups have taken the
 //! shared locks, and their changes then arrive by inode number, without a directory.
 
+use std::sync::Arc;
+
+use futures_util::future::join_all;
 use lockservice::{Mode, Name};
 
 use crate::{
@@ -13,6 +16,8 @@ impl Prefetcher {
     /// The exclusive lock `name` is missing. Returns the inodes to upgrade together with it, if any.
     ///
     /// Those are neighbours whose shared locks this mount holds, so no other mount is changing them.
+    /// The root is left out, because every path on every mount needs its lock. So are open files, because
+    /// giving up an unused lock empties the file's caches.
     pub(crate) fn files_to_upgrade(&self, name: Name) -> Option<Vec<InodeNo>> {
         let is_shared = |ino: &InodeNo| {
             self.ctx.locks.held(ino.lock(), Mode::Shared).is_some_and(|it| it.mode == Mode::Shared)
@@ -24,13 +29,18 @@ impl Prefetcher {
             [ino.index().checked_add(distance), ino.index().checked_sub(distance)]
         });
         let neighbours = indices.filter_map(|index| InodeNo::new(ino.segment(), index?));
-        let is_candidate =
-            |other: &InodeNo| state.cache.has_inode_in_any_form(*other) && is_shared(other);
+        let is_candidate = |other: &InodeNo| {
+            state.cache.has_inode_in_any_form(*other)
+                && *other != InodeNo::ROOT
+                && !state.open_files.is_open(*other)
+                && is_shared(other)
+        };
         let mut batch: Vec<InodeNo> = neighbours.filter(is_candidate).take(count).collect();
         if batch.is_empty() {
             return None;
         }
-        state.prefetch.upgrades.on_batch(&batch);
+        state.prefetch.upgrades.spend(batch.len());
+        state.prefetch.upgrades.on_batch(&batch, self.ctx.world.clock.now());
         batch.push(ino);
         Some(batch)
     }
@@ -41,6 +51,24 @@ impl Prefetcher {
         let mut missing = locks_of(inos);
         self.retain_missing(&mut missing, Mode::Exclusive);
         self.request_spans(covering_spans(&missing, 1), Mode::Exclusive).await;
+        self.ctx.state.lock().prefetch.upgrades.on_batch(inos, self.ctx.world.clock.now());
         Ok(())
+    }
+
+    /// Gives up the locks that a finished walk has not used. If this mount fell silent, readers of those
+    /// files would have to wait for the end of its session.
+    pub(crate) fn release_unused_upgrades(&self) {
+        let now = self.ctx.world.clock.now();
+        let unused = self.ctx.state.lock().prefetch.upgrades.take_unused(now);
+        let mut names = locks_of(&unused);
+        names.retain(|name| self.ctx.locks.held(*name, Mode::Exclusive).is_some());
+        if names.is_empty() {
+            return;
+        }
+        let locks = Arc::clone(&self.ctx.locks);
+        self.ctx.world.spawn("release unused upgrades", async move {
+            // After an error the locks merely stay.
+            join_all(covering_spans(&names, 1).into_iter().map(|span| locks.give_up(span))).await;
+        });
     }
 }

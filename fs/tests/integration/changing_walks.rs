@@ -121,3 +121,26 @@ fn batches_follow_the_locks_that_were_used() {
         }
     });
 }
+
+/// Readers would wait for the whole lease of a mount that falls silent with such locks.
+#[test]
+fn walk_keeps_only_the_locks_that_it_used() {
+    simulate(|world| async move {
+        let (volume, _creator, directories) = tree(&world, 50).await;
+        let walker = volume.mount_without_loans().await;
+        walker.find(ROOT, "top").await.unwrap();
+        let mut files = files_in(&walker, directories[0]).await;
+        files.extend(files_in(&walker, directories[1]).await);
+        let (changed, others) = files.split_at(40);
+        for file in changed {
+            chmod(&walker, *file).await;
+        }
+        let taken = |inos: &[InodeNo]| {
+            inos.iter().filter(|it| walker.clerk.held(it.lock(), Mode::Exclusive).is_some()).count()
+        };
+        assert!(taken(others) > 0);
+        assert_eq!(taken(&[ROOT]), 0);
+        world.clock.sleep(Duration::from_secs(5)).await;
+        assert_eq!([taken(changed), taken(others), taken(&directories)], [changed.len(), 0, 0]);
+    });
+}

@@ -3,7 +3,7 @@
 //! Such a walk visits neighbouring files in any order, so a batch is not used up before the next miss.
 //! Instead, each lock that the walk uses earns credit for some more.
 
-use std::{collections::BTreeMap, ops::Range};
+use std::{collections::BTreeSet, ops::Range};
 
 use world::Time;
 
@@ -14,14 +14,15 @@ use crate::layout::geometry::InodeNo;
 const CREDIT_PER_USE: usize = 16;
 /// The files that are changed before the first batch. A rename or a link is no walk.
 const MIN_USES: usize = 3;
-/// The most locks that are remembered.
+/// The most used locks that are remembered, and the most unused locks that are kept.
 const MAX_TRACKED: usize = 4 * MAX_PREFETCH_INODES;
 
 /// The current walk.
 #[derive(Default)]
 pub(crate) struct Upgrades {
-    /// The locks that it has taken, each with whether it has used that lock.
-    taken: BTreeMap<InodeNo, bool>,
+    used: BTreeSet<InodeNo>,
+    /// The locks from batches that nothing has used yet, also those of earlier walks.
+    unused: BTreeSet<InodeNo>,
     uses: usize,
     credit: usize,
     last_use: Time,
@@ -30,40 +31,65 @@ pub(crate) struct Upgrades {
 impl Upgrades {
     /// Records that the walk lacks the exclusive lock of `ino`. Returns how many more it may take.
     pub(crate) fn on_miss(&mut self, ino: InodeNo, now: Time) -> usize {
-        if now.since(self.last_use) >= IDLE_TIMEOUT {
-            *self = Self::default();
+        if self.is_idle(now) {
+            self.end_walk();
         }
-        let allowed = if self.uses < MIN_USES { 0 } else { self.credit };
-        if self.taken.insert(ino, true) == Some(true) {
+        if self.used.contains(&ino) {
             return 0;
         }
-        self.earn(now);
+        let allowed = if self.uses < MIN_USES { 0 } else { self.credit };
+        self.unused.remove(&ino);
+        self.earn(ino, now);
         allowed
     }
 
-    pub(crate) fn on_batch(&mut self, inos: &[InodeNo]) {
-        self.credit = self.credit.saturating_sub(inos.len());
-        while self.taken.len() + inos.len() > MAX_TRACKED {
-            self.taken.pop_first();
-        }
-        self.taken.extend(inos.iter().map(|ino| (*ino, false)));
+    pub(crate) fn spend(&mut self, locks: usize) {
+        self.credit = self.credit.saturating_sub(locks);
+    }
+
+    /// Records the start or the end of a batch. The time that the batch took is no pause of the walk.
+    pub(crate) fn on_batch(&mut self, inos: &[InodeNo], now: Time) {
+        self.unused.extend(inos.iter().filter(|ino| !self.used.contains(ino)));
+        self.last_use = now;
     }
 
     /// Records a use of the exclusive lock of `ino`.
     pub(crate) fn on_use(&mut self, ino: InodeNo, now: impl FnOnce() -> Time) {
-        if self.taken.get_mut(&ino).is_some_and(|is_used| !std::mem::replace(is_used, true)) {
-            self.earn(now());
+        if self.unused.remove(&ino) {
+            self.earn(ino, now());
         }
     }
 
     /// Ends the walk if another mount wants one of its locks.
     pub(crate) fn on_revocation(&mut self, inodes: Range<InodeNo>) {
-        if self.taken.range(inodes).next().is_some() {
-            *self = Self::default();
+        if self.used.range(inodes.clone()).chain(self.unused.range(inodes.clone())).next().is_some()
+        {
+            self.unused.retain(|ino| !inodes.contains(ino));
+            self.end_walk();
         }
     }
 
-    fn earn(&mut self, now: Time) {
+    /// The unused locks, once the walk has paused or has too many of them.
+    pub(crate) fn take_unused(&mut self, now: Time) -> Vec<InodeNo> {
+        let is_due = self.is_idle(now) || self.unused.len() > MAX_TRACKED;
+        if is_due { std::mem::take(&mut self.unused).into_iter().collect() } else { Vec::new() }
+    }
+
+    fn is_idle(&self, now: Time) -> bool {
+        now.since(self.last_use) >= IDLE_TIMEOUT
+    }
+
+    fn end_walk(&mut self) {
+        self.used.clear();
+        self.uses = 0;
+        self.credit = 0;
+    }
+
+    fn earn(&mut self, ino: InodeNo, now: Time) {
+        if self.used.len() == MAX_TRACKED {
+            self.used.pop_first();
+        }
+        self.used.insert(ino);
         self.uses += 1;
         self.credit = (self.credit + CREDIT_PER_USE).min(MAX_PREFETCH_INODES);
         self.last_use = now;
