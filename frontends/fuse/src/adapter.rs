@@ -288,6 +288,9 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         // The kernel's dirty limit bounds the writes of mapped pages.
         let counted = (!write_flags.contains(WriteFlags::FUSE_WRITE_CACHE))
             .then(|| readers.backlog.admit(data.len() as u64, || self.fs.progress()));
+        if matches!(counted, Some(None)) {
+            return reply.error(fuser::Errno::EIO);
+        }
         readers.before_copy(data.len());
         // Copy the data, because the event loop reuses its buffer for the next request.
         let (bytes, written) = (world::buffer::concatenate(&[data]), Written(data.len() as u32));

@@ -339,6 +339,7 @@ impl Session {
     /// # Errors
     /// [`Error::Slow`].
     pub async fn force_unmount(&self, timeout: Duration) -> Result<(), Error> {
+        self.parts.readers.backlog.close();
         let deadline = self.world.clock.now() + timeout;
         let removed = match self.remove(deadline, false).await {
             Err(Error::Busy(_)) => self.remove(deadline, true).await,

@@ -2,16 +2,16 @@
 //!
 //! With asynchronous I/O, a program can submit any number of writes, and the daemon would copy them
 //! all. So beyond a limit, the event-loop threads wait before they take more. The kernel has one queue,
-//! so all other requests wait too. The threads therefore go on if the earlier writes make no progress,
-//! or if something that must not be late waits for the queue.
+//! so all other requests wait too. The threads therefore go on if the earlier writes make no progress
+//! for long, or if something that must not be late waits for the queue.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use world::{Time, World};
 
-/// Write-back reports its progress about once in a second, and tools wait 3 s for a mount's state.
-const STALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Longer than a failover or the recovery of a dead mount, so that neither lifts the bound.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// A notification that takes this long may be waiting for a request in the queue.
 const URGENT_AFTER: Duration = Duration::from_millis(20);
 /// The time in which the threads empty the queue once they no longer wait.
@@ -36,6 +36,7 @@ struct State {
     urgencies: BTreeMap<u64, Time>,
     next_urgency: u64,
     last_wait: Option<Time>,
+    is_closed: bool,
 }
 
 impl State {
@@ -75,10 +76,24 @@ impl WriteBacklog {
         self.state.lock().limit = Some(bytes);
     }
 
-    /// Blocks until a write of `bytes` may be taken. `progress` is [`crate::FileSystem::progress`].
-    pub(crate) fn admit(self: &Arc<Self>, bytes: u64, progress: impl Fn() -> u64) -> CountedWrite {
+    /// Makes the writes fail that wait here, now or later.
+    pub(crate) fn close(&self) {
+        self.state.lock().is_closed = true;
+        self.changed.notify_all();
+    }
+
+    /// Blocks until a write of `bytes` may be taken, or returns `None` if it must fail. `progress` is
+    /// [`crate::FileSystem::progress`].
+    pub(crate) fn admit(
+        self: &Arc<Self>,
+        bytes: u64,
+        progress: impl Fn() -> u64,
+    ) -> Option<CountedWrite> {
         let mut state = self.state.lock();
         while state.is_full() {
+            if state.is_closed {
+                return None;
+            }
             let (progress, now) =
                 (MutexGuard::unlocked(&mut state, &progress), self.world.clock.now());
             if !state.must_wait(progress, now) {
@@ -91,7 +106,7 @@ impl WriteBacklog {
             state.advanced = self.world.clock.now();
         }
         state.bytes += bytes;
-        CountedWrite { backlog: Arc::clone(self), bytes }
+        Some(CountedWrite { backlog: Arc::clone(self), bytes })
     }
 
     pub(crate) fn begin_urgency(self: &Arc<Self>) -> Urgency {
@@ -130,14 +145,26 @@ mod tests {
     use super::*;
 
     #[test]
+    fn closing_fails_only_the_writes_that_would_wait() {
+        world::testing::simulate(|world| async move {
+            let backlog = WriteBacklog::new(&world);
+            backlog.set_limit(100);
+            backlog.close();
+            let first = backlog.admit(100, || 0);
+            assert!(first.is_some() && backlog.admit(1, || 0).is_none());
+        });
+    }
+
+    #[test]
     fn threads_wait_only_while_that_is_harmless() {
         let at = |millis| Time::ZERO + Duration::from_millis(millis);
         // The unanswered bytes, the progress since time 0, the start of an urgency, and the time.
         for (bytes, progress, urgency, now, must_wait) in [
             (99, 0, None, 100, false),
             (100, 0, None, 100, true),
-            (100, 0, None, 6000, false),
-            (100, 1, None, 6000, true),
+            (100, 0, None, 40_000, true),
+            (100, 0, None, 61_000, false),
+            (100, 1, None, 61_000, true),
             (100, 0, Some(95), 100, true),
             (100, 0, Some(50), 100, false),
         ] {
