@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use blockstore::{CHUNK, Offset, VirtualDisk, internal::Direction};
+use bytes::Bytes;
 use lockservice::Span;
 use serde::{Deserialize, Serialize};
 use world::World;
@@ -67,6 +68,21 @@ pub async fn release_locks(fs: &Fs, inodes: &[InodeNo]) -> Result<(), Error> {
     let releases = locked.map(|ino| fs.ctx.locks.give_up(Span::one(ino.lock())));
     futures_util::future::try_join_all(releases).await?;
     Ok(())
+}
+
+/// [`Fs::write_mapped`] and [`Fs::fsync`], which a revocation counts as one write.
+///
+/// # Errors
+/// As those two.
+pub async fn write_mapped_durably(
+    fs: &Fs,
+    ino: InodeNo,
+    offset: u64,
+    data: Bytes,
+) -> Result<(), Error> {
+    let _writing = fs.invalidator.begin_mapped_write(ino);
+    fs.write_mapped(ino, offset, data).await?;
+    fs.fsync(ino).await
 }
 
 /// How many bytes programs may change through mappings before the kernel must pass some to `fs`.

@@ -273,3 +273,8 @@ fn lock_moves_only_after_slow_write_back() {
 fn lock_moves_away_from_endless_stores() {
     run_traffic_case("lock_moves_away_from_endless_stores", "defaults");
 }
+
+#[test]
+fn stores_beside_writes_move_with_the_lock() {
+    run_traffic_case("stores_beside_writes_move_with_the_lock", "defaults");
+}

@@ -48,6 +48,25 @@ impl Drop for MappedWrite<'_> {
     }
 }
 
+/// An invalidation of a file that may have dirty pages.
+struct Drain<'a> {
+    ctx: &'a Context,
+    ino: InodeNo,
+}
+
+impl<'a> Drain<'a> {
+    fn begin(ctx: &'a Context, ino: InodeNo) -> Self {
+        ctx.state.lock().mappable_pages.begin_drain(ino);
+        Self { ctx, ino }
+    }
+}
+
+impl Drop for Drain<'_> {
+    fn drop(&mut self) {
+        self.ctx.state.lock().mappable_pages.end_drain(self.ino);
+    }
+}
+
 impl Invalidator {
     pub(crate) fn new(ctx: &Arc<Context>) -> Arc<Self> {
         Arc::new(Self { ctx: Arc::clone(ctx) })
@@ -147,6 +166,7 @@ impl Invalidator {
             if kind.is_none_or(|kind| kind == FileType::Directory) {
                 kernel.drop_names(ino).await;
             }
+            let _drain = self.may_have_dirty_mappings(ino).then(|| Drain::begin(&self.ctx, ino));
             kernel.drop_pages(ino, &|| self.cached_size(ino)).await;
             if self.may_have_dirty_mappings(ino) {
                 kernel.wait_for_mapped_writes(ino).await;

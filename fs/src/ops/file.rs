@@ -148,19 +148,11 @@ impl Fs {
     pub async fn write_mapped(&self, ino: InodeNo, offset: u64, data: Bytes) -> Result<(), Error> {
         self.take_writeback_error(ino)?;
         let _writing = self.invalidator.begin_mapped_write(ino);
-        self.driver
-            .run_io(|tx| {
-                tx.state.mappable_pages.on_page(ino);
-                tx.hold(ino.lock(), Mode::Exclusive)?;
-                tx.regular(ino)?;
-                let within = tx.state.cache[ino].size.saturating_sub(offset);
-                if within >= data.len() as u64 {
-                    return tx.write(ino, Some(offset), &data).map(drop);
-                }
-                let data = data.slice(..within as usize);
-                tx.write(ino, Some(offset), &data).map(drop)
-            })
-            .await
+        let written = self.driver.run_io(|tx| tx.write_mapped(ino, offset, &data)).await;
+        if written.as_ref().is_err_and(Error::is_no_space) {
+            self.ctx.state.lock().mappable_pages.note_full_volume(ino);
+        }
+        written
     }
 }
 
@@ -182,6 +174,26 @@ fn read_ahead(
 }
 
 impl Tx<'_> {
+    fn write_mapped(&mut self, ino: InodeNo, offset: u64, data: &Bytes) -> Result<(), Stop> {
+        self.state.mappable_pages.on_page(ino);
+        self.hold(ino.lock(), Mode::Exclusive)?;
+        self.regular(ino)?;
+        let within = self.state.cache[ino].size.saturating_sub(offset);
+        let written = match within < data.len() as u64 {
+            true => self.write(ino, Some(offset), &data.slice(..within as usize)),
+            false => self.write(ino, Some(offset), data),
+        };
+        match written {
+            // An invalidation writes one page at a time. Asking for space for each would take minutes.
+            Err(Stop::Need(Need::DataCredit(_)))
+                if self.state.mappable_pages.is_volume_full(ino) =>
+            {
+                Err(Error::NoSpace.into())
+            }
+            written => written.map(drop),
+        }
+    }
+
     /// Fails unless `ino` is a live regular file.
     pub(super) fn regular(&mut self, ino: InodeNo) -> Result<(), Stop> {
         match self.live(ino)?.file_type() {

@@ -1,12 +1,15 @@
 //! Full disks: `ENOSPC` is returned by the write, the mount survives, and deleting frees space.
 
-use std::sync::atomic::Ordering;
+use std::sync::{
+    Arc, Weak,
+    atomic::{AtomicU64, Ordering},
+};
 use std::time::Duration;
 
 use crate::common::{ME, Mount, ROOT, Volume, close, errno};
-use blockstore::{Durability, Fence, Offset, VirtualDisk, testing::MemoryDisk};
+use blockstore::{Durability, Fence, Offset, PAGE, VirtualDisk, testing::MemoryDisk};
 use bytes::Bytes;
-use fs::{Error, InodeNo, SetAttributes};
+use fs::{CurrentSize, Error, Fs, InodeNo, KernelCache, SetAttributes};
 use tokio::sync::Semaphore;
 use world::internal::testing::{sleep, timeout, virtual_time};
 
@@ -311,4 +314,57 @@ async fn checkpoint_waits_for_a_flush_without_space() {
     // The other mount needs the root's lock, and so a checkpoint.
     tokio::join!(reader.dir(ROOT, "second"), make_room);
     assert_eq!(writer.names(ROOT).await, ["first", "second"]);
+}
+
+/// A kernel in which the first pages of a file are dirty.
+struct DirtyPages {
+    fs: Weak<Fs>,
+    ino: InodeNo,
+    dirty: AtomicU64,
+    refused: AtomicU64,
+}
+
+#[async_trait::async_trait]
+impl KernelCache for DirtyPages {
+    async fn drop_pages(&self, ino: InodeNo, _: CurrentSize<'_>) {
+        let Some(fs) = self.fs.upgrade().filter(|_| ino == self.ino) else { return };
+        for page in 0..self.dirty.swap(0, Ordering::SeqCst) {
+            let written = fs.write_mapped(ino, page * PAGE, vec![1; PAGE as usize].into()).await;
+            self.refused.fetch_add(written.is_err().into(), Ordering::SeqCst);
+        }
+    }
+
+    async fn drop_names(&self, _: InodeNo) {}
+
+    async fn drop_all(&self) {}
+}
+
+#[virtual_time]
+#[test]
+async fn invalidation_asks_for_space_for_few_of_its_mapped_pages() {
+    for (pages, uses_loans) in [(1000, false), (10_000, false), (10_000, true)] {
+        let volume = Volume::on(MemoryDisk::with_capacity(40 << 20)).await;
+        let (m, disk) = volume.mount_faulty(8 << 20, Semaphore::MAX_PERMITS).await;
+        let other =
+            if uses_loans { volume.mount().await } else { volume.mount_without_loans().await };
+        let ino = m.file(ROOT, "sparse", b"").await;
+        let size = SetAttributes { size: Some(pages * PAGE), ..SetAttributes::default() };
+        m.fs.setattr(ino, size).await.unwrap();
+        m.fs.open_mapped(ino).await.unwrap();
+        let mut files = 0;
+        while fill(&m, files).await.is_ok() {
+            files += 1;
+        }
+        m.fs.sync().await.unwrap();
+        let fs = Arc::downgrade(&m.fs);
+        let kernel = Arc::new(DirtyPages { fs, ino, dirty: pages.into(), refused: 0.into() });
+        m.fs.attach_kernel(kernel.clone());
+        // This makes the kernel a holder of the file's pages.
+        m.fs.read(ino, 0, PAGE).await.unwrap();
+        let before = *disk.space_requests.borrow();
+        other.find(ROOT, "sparse").await.unwrap();
+        let requests = *disk.space_requests.borrow() - before;
+        assert!(kernel.refused.load(Ordering::SeqCst) > pages / 2);
+        assert!(requests < 100, "{requests} requests for {pages} pages");
+    }
 }

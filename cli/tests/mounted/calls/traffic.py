@@ -124,6 +124,30 @@ def lock_moves_away_from_endless_stores(a, b, _metrics):
         kill(writer)
 
 
+def stores_beside_writes_move_with_the_lock(a, b, _metrics):
+    """B's writes begin in one dirty page and end in another. A stale copy would undo A's writes."""
+    mapping = map_new_file(f"{b}/array", 3 * 4096)
+    on_a, on_b = (os.open(f"{mount}/array", os.O_RDWR) for mount in (a, b))
+    rounds = ctypes.c_uint64.from_buffer(mmap.mmap(-1, 8))
+
+    def store_and_write():
+        while True:
+            mapping[0] = mapping[-1] = 1
+            os.pwrite(on_b, b"w" * 8192, 2048)
+            rounds.value += 1
+
+    writer = spawn(store_and_write)
+    try:
+        for value in range(1, 101):
+            offset = 1 if value % 2 else len(mapping) - 2
+            os.pwrite(on_a, bytes([value]), offset)
+            later = rounds.value + 10
+            eventually(lambda later=later: rounds.value > later, "B writes again")
+            equal(os.pread(on_a, 1, offset)[0], value, f"byte {offset}")
+    finally:
+        kill(writer)
+
+
 def write_asynchronously(path, count):
     """Submits `count` direct writes of 1 MiB at once, and waits for them."""
     count = int(count)

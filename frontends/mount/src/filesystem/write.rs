@@ -75,7 +75,11 @@ impl MountedFs {
         let length = bytes.len() as u64;
         let is_non_blocking = (options.mapped || length < fuse::page_size())
             && self.fs().may_have_dirty_mappings(ino_in(ino));
-        let kind = if is_non_blocking { IoKind::NonBlockingWrite } else { IoKind::Write };
+        let kind = match (is_non_blocking, options.mapped) {
+            (false, _) => IoKind::Write,
+            (true, false) => IoKind::SmallWrite,
+            (true, true) => IoKind::MappedWrite,
+        };
         let io = self.pages.in_flight.begin(self.world.clock.now(), ino, offset, length, kind);
         let written = async {
             if !options.mapped {

@@ -36,9 +36,11 @@ pub(crate) const ALL: Range = (0, u64::MAX);
 pub(crate) enum IoKind {
     Read,
     Write,
-    /// A write to pages that a mapping may have dirtied. It never waits for a revocation, so its
+    /// A write of less than a page, which a mapping may have dirtied. No revocation pauses it, so its
     /// pages are not skipped.
-    NonBlockingWrite,
+    SmallWrite,
+    /// The write-back of dirty pages. It never waits for a revocation.
+    MappedWrite,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -146,9 +148,9 @@ impl InFlightIo {
         requests.remove(&(ino, id)).map(|io| io.range)
     }
 
-    /// Whether an [`IoKind::NonBlockingWrite`] to `ino` is in flight.
-    pub(crate) fn has_non_blocking_write(&self, ino: Ino) -> bool {
-        Self::of_inode(&self.requests.lock(), ino).any(|io| io.kind == IoKind::NonBlockingWrite)
+    /// Whether an [`IoKind::MappedWrite`] to `ino` is in flight.
+    pub(crate) fn has_mapped_write(&self, ino: Ino) -> bool {
+        Self::of_inode(&self.requests.lock(), ino).any(|io| io.kind == IoKind::MappedWrite)
     }
 
     /// Defers the invalidation of request `id`'s pages until it completes, and calls `on_write` if it
@@ -161,16 +163,14 @@ impl InFlightIo {
         if io.kind == IoKind::Write {
             on_write();
         }
-        io.kind != IoKind::NonBlockingWrite
+        matches!(io.kind, IoKind::Read | IoKind::Write)
     }
 
-    /// The IDs and ranges of the requests on `ino` that may be waiting for a revocation.
-    pub(crate) fn blocking(&self, ino: Ino) -> Vec<(u64, Range)> {
-        let may_block = |io: &&PendingIo| io.kind != IoKind::NonBlockingWrite;
-        Self::of_inode(&self.requests.lock(), ino)
-            .filter(may_block)
-            .map(|io| (io.id, io.range))
-            .collect()
+    /// The [locked pages](Self::locked_pages) of the requests that may be waiting for a revocation.
+    pub(crate) fn blocking(&self, ino: Ino) -> Vec<(u64, IoKind, Range)> {
+        let mut locked = self.locked_pages(ino);
+        locked.retain(|(_, kind, _)| *kind != IoKind::MappedWrite);
+        locked
     }
 
     /// Defers the invalidation for the [blocking](Self::blocking) requests on `ino` that started at or
@@ -179,7 +179,7 @@ impl InFlightIo {
         let mut any = false;
         let mut requests = self.requests.lock();
         for (_, io) in requests.range_mut((ino, 0)..=(ino, u64::MAX)) {
-            if io.started <= cutoff && io.kind != IoKind::NonBlockingWrite {
+            if io.started <= cutoff && io.kind != IoKind::MappedWrite {
                 io.deferred = true;
                 any = true;
             }
@@ -275,7 +275,7 @@ mod tests {
         assert_eq!(write.finish(), Some((0, 4096)));
         let fresh = in_flight.begin(Time(6), Ino(7), 0, 10, IoKind::Write);
         assert_eq!(fresh.finish(), None);
-        let _throttled = in_flight.begin(Time(6), Ino(7), 0, 10, IoKind::NonBlockingWrite);
+        let _throttled = in_flight.begin(Time(6), Ino(7), 0, 10, IoKind::MappedWrite);
         assert!(!in_flight.defer_older_than(Ino(7), Time(99)));
     }
 }

@@ -26,8 +26,14 @@ struct MappedWrite {
 
 impl MappedWrite {
     async fn run(&self) -> FsResult<()> {
-        self.fs.write_mapped(ino_in(self.ino), self.offset, self.bytes.clone()).await?;
-        if self.sync { self.fs.fsync(ino_in(self.ino)).await } else { Ok(()) }
+        let ino = ino_in(self.ino);
+        match self.sync {
+            true => {
+                fs::internal::write_mapped_durably(&self.fs, ino, self.offset, self.bytes.clone())
+                    .await
+            }
+            false => self.fs.write_mapped(ino, self.offset, self.bytes.clone()).await,
+        }
     }
 }
 

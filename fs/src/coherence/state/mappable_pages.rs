@@ -24,6 +24,14 @@ pub(crate) struct MappablePages {
     last_id: DropId,
     /// The number of writes of mapped pages that are in progress for each file.
     writing: BTreeMap<InodeNo, u32>,
+    draining: BTreeMap<InodeNo, Drain>,
+}
+
+/// The invalidations of one file that are in progress, and may make the kernel write dirty pages.
+#[derive(Default)]
+struct Drain {
+    invalidations: u32,
+    is_volume_full: bool,
 }
 
 impl MappablePages {
@@ -61,6 +69,27 @@ impl MappablePages {
         if let Some(count) = self.writing.remove(&ino).filter(|count| *count > 1) {
             self.writing.insert(ino, count - 1);
         }
+    }
+
+    /// Counts an invalidation of dirty pages until [`Self::end_drain`].
+    pub(crate) fn begin_drain(&mut self, ino: InodeNo) {
+        self.draining.entry(ino).or_default().invalidations += 1;
+    }
+
+    pub(crate) fn end_drain(&mut self, ino: InodeNo) {
+        if let Some(drain) = self.draining.remove(&ino).filter(|drain| drain.invalidations > 1) {
+            self.draining.insert(ino, Drain { invalidations: drain.invalidations - 1, ..drain });
+        }
+    }
+
+    /// Records that a write of mapped pages has found the volume full.
+    pub(crate) fn note_full_volume(&mut self, ino: InodeNo) {
+        self.draining.entry(ino).and_modify(|drain| drain.is_volume_full = true);
+    }
+
+    /// Whether that has happened during the invalidations of `ino` that are in progress.
+    pub(crate) fn is_volume_full(&self, ino: InodeNo) -> bool {
+        self.draining.get(&ino).is_some_and(|drain| drain.is_volume_full)
     }
 
     /// The files with a write of mapped pages in progress.

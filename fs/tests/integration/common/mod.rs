@@ -145,6 +145,7 @@ impl Volume {
             chains: tokio::sync::RwLock::default(),
             stalled_requests: watch::Sender::new(0),
             reserve,
+            space_requests: watch::Sender::new(0),
             rejects_data: false.into(),
             rejects_flushes: false.into(),
             rejected_flushes: watch::Sender::new(0),
@@ -287,6 +288,7 @@ pub(crate) struct FaultyDisk {
     pub stalled_requests: watch::Sender<u32>,
     /// Free space that the disk hides, like the servers' reserve for journals and metadata.
     reserve: u64,
+    pub space_requests: watch::Sender<u32>,
     /// While set, all writes of file data fail with `NoSpace`.
     pub rejects_data: AtomicBool,
     /// While set, flushes take effect but fail with `NoSpace`.
@@ -406,6 +408,7 @@ impl VirtualDisk for FaultyDisk {
         Ok(Space { free: space.free.saturating_sub(self.reserve), ..space })
     }
     async fn reserve(&self, request: SpaceRequest) -> Result<u64, DiskError> {
+        self.space_requests.send_modify(|count| *count += 1);
         if self.full.load(Ordering::SeqCst) {
             return Ok(0);
         }

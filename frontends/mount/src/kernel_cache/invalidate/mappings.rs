@@ -18,7 +18,7 @@ use crate::kernel_cache::in_flight::{ALL, IoKind, Range, subtract};
 /// How often a notification that has not returned is examined.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// A notification counts as blocked if it sleeps at this many checks in a row.
-const CHECKS_UNTIL_BLOCKED: u32 = 3;
+pub(super) const CHECKS_UNTIL_BLOCKED: u32 = 3;
 
 impl Invalidator {
     /// Returns when no page of `ino` that was cached at the time of the call can be read.

@@ -3,28 +3,28 @@
 //! An invalidation writes dirty pages back, but a revocation does not always wait for all of that: it
 //! defers an invalidation that is stuck behind a request, and older kernels write back copies.
 
-use std::time::Duration;
+use std::{pin::pin, time::Duration};
 
 use fuse::{Ino, Invalidation};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 
-use super::{BLOCKED_IO_THRESHOLD, Invalidator};
+use super::{BLOCKED_IO_THRESHOLD, Invalidator, mappings::CHECKS_UNTIL_BLOCKED};
 use crate::kernel_cache::{
-    in_flight::{ALL, Range, subtract},
+    in_flight::{ALL, IoKind, Range, subtract},
     kernel::invalidate_fully,
 };
 
-/// The polling interval while waiting for write-back that the kernel began before an invalidation.
+/// The polling interval while waiting for the kernel's write-back.
 const WRITE_BACK_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 impl Invalidator {
-    /// Invalidates all pages of `ino` but those of pending requests. A new request can block such a
+    /// Invalidates all pages of `ino` that no pending request has locked. A new request can block such a
     /// pass, so another pass then starts beside it.
     pub(crate) async fn write_back_around_requests(&self, ino: Ino) {
         let mut passes = FuturesUnordered::new();
         loop {
             let skipped = self.in_flight.blocking(ino);
-            passes.push(self.invalidate_exactly(ino, subtract(ALL, &skipped)));
+            passes.push(self.run_pass(ino, skipped.clone()));
             tokio::select! {
                 biased;
                 _ = passes.next() => return,
@@ -33,15 +33,40 @@ impl Invalidator {
         }
     }
 
-    async fn invalidate_exactly(&self, ino: Ino, ranges: Vec<Range>) {
-        for (from, to) in ranges {
+    async fn run_pass(&self, ino: Ino, skipped: Vec<(u64, IoKind, Range)>) {
+        let ranges: Vec<_> = skipped.iter().map(|(id, _, range)| (*id, *range)).collect();
+        for (from, to) in subtract(ALL, &ranges) {
             let pages = Invalidation::exact_pages(from, to);
             invalidate_fully(&self.notifier, ino, pages, self.timeout).await;
+        }
+        for (_, kind, page) in skipped {
+            if kind != IoKind::Read {
+                self.invalidate_unless_locked(ino, page).await;
+            }
+        }
+    }
+
+    /// The last page of a write is either locked and empty, or unlocked and perhaps dirty. Only the
+    /// notification can tell: it then sleeps for the lock, or for the page's WRITE.
+    async fn invalidate_unless_locked(&self, ino: Ino, (from, to): Range) {
+        let page = Invalidation::exact_pages(from, to);
+        let mut invalidated =
+            pin!(invalidate_fully(&self.notifier, ino, page.clone(), self.timeout));
+        let mut blocked_checks = 0;
+        while blocked_checks < CHECKS_UNTIL_BLOCKED {
+            let next_check = self.world.clock.now() + WRITE_BACK_POLL_INTERVAL;
+            if self.world.until(next_check, &mut invalidated).await.is_ok() {
+                return;
+            }
+            let is_asleep = page.is_blocked();
+            self.notifier.wait_for_queued_requests().await;
+            let is_locked = is_asleep && !self.in_flight.has_mapped_write(ino);
+            blocked_checks = if is_locked { blocked_checks + 1 } else { 0 };
         }
     }
 
     /// Returns when a request outside `known` has been pending at two checks in a row.
-    async fn wait_for_blocking_request(&self, ino: Ino, known: &[(u64, Range)]) {
+    async fn wait_for_blocking_request(&self, ino: Ino, known: &[(u64, IoKind, Range)]) {
         let mut new = Vec::new();
         loop {
             self.world.clock.sleep(BLOCKED_IO_THRESHOLD).await;
@@ -66,7 +91,7 @@ impl Invalidator {
         }
         loop {
             self.notifier.wait_for_queued_requests().await;
-            if !self.in_flight.has_non_blocking_write(ino) {
+            if !self.in_flight.has_mapped_write(ino) {
                 return;
             }
             // The reply may make the kernel send a newer copy of the same page.
