@@ -18,7 +18,6 @@ macro_rules! main {
 }
 
 /// Parses the command line and runs one of `programs`. Called by [`main!`](crate::main!).
-#[must_use]
 pub fn main(programs: JobRegistry) -> ExitCode {
     job::main(programs)
 }

@@ -47,14 +47,12 @@ const STOPPED_TIMEOUT: Duration = Duration::from_millis(200);
 pub mod internal {
     /// Runs the `plumeria` command with one more protocol and format version, so that upgrades can
     /// be tested before the next release exists.
-    #[must_use]
     pub fn next_release() -> std::process::ExitCode {
         crate::run_with_versions(wire::VERSIONS.next())
     }
 }
 
 /// Runs the `plumeria` command with this process's arguments.
-#[must_use]
 pub fn plumeria() -> ExitCode {
     run_with_versions(wire::VERSIONS)
 }

@@ -1,7 +1,7 @@
 //! Reads a volume as it is now, from a hidden snapshot that the publisher of read replicas takes. That
 //! needs no session, and the snapshot expires by itself once its reader has ended.
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use blockstore::{VirtualDisk, ids::Volume, map::ReplicaReport};
 use world::internal::background::Owned;
@@ -59,7 +59,7 @@ async fn wait_for_snapshot(connector: &Connector) -> Result<Volume, Error> {
     }
 }
 
-async fn hold(connector: Connector, snapshot: Volume) -> Infallible {
+async fn hold(connector: Connector, snapshot: Volume) -> ! {
     let Connector { world, cluster, volume, config, .. } = &connector;
     let client = format!("{} on {}", config.session.owner, config.session.host);
     let report = ReplicaReport::new(client, vec![snapshot]);

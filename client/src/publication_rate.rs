@@ -25,7 +25,7 @@ impl PublicationRate {
     /// Reserves a publication, and returns the time from which it may start. Callers take turns.
     pub(crate) fn reserve(&self, now: Time) -> Time {
         let next = |end| Some((now.max(Time(end)) + MIN_SPACING).0);
-        let (Ok(end) | Err(end)) = self.0.fetch_update(Relaxed, Relaxed, next);
+        let (Ok(end) | Err(end)) = self.0.try_update(Relaxed, Relaxed, next);
         now + Time(end).since(now).saturating_sub(MAX_BURST)
     }
 }

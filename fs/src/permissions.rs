@@ -92,13 +92,13 @@ impl User {
             return allows(mode >> 6);
         }
         // The encoding is a 4-byte version followed by entries of tag, permissions and ID.
-        let entry = |raw: &[u8]| {
+        let entry = |raw: &[u8; 8]| {
             let word = |at: usize| u16::from_le_bytes([raw[at], raw[at + 1]]);
             (word(0), u32::from(word(2)), u32::from(word(4)) | u32::from(word(6)) << 16)
         };
         // Linux ignores an ACL whose mask is empty.
         let acl = if mode & 0o070 == 0 { &[] } else { acl };
-        let entries = || acl.get(4..).unwrap_or_default().chunks_exact(8).map(entry);
+        let entries = || acl.get(4..).unwrap_or_default().as_chunks::<8>().0.iter().map(entry);
         // With an ACL, the mode's group bits are the mask for all entries except owner and other.
         let mask = mode >> 3;
         if let Some((_, bits, _)) = entries().find(|(tag, _, id)| *tag == USER && *id == self.uid) {

@@ -102,7 +102,7 @@ pub fn convert(at: Offset, data: Bytes) -> Result<Bytes, Error> {
         features::check_supported(superblock::features(page)?, true)?;
         set_mark(page, !InternalBug::RestoreUnmarked.is_enabled())?;
     }
-    for (index, sector) in (0..).zip(data.chunks_exact_mut(INODE_BYTES as usize)) {
+    for (index, sector) in (0..).zip(data.as_chunks_mut::<{ INODE_BYTES as usize }>().0) {
         // A damaged header stays as it is, for `fsck` to find.
         if Block::at(Offset(at.0.saturating_add(index * INODE_BYTES))).is_some()
             && let Ok(Some((kind, version))) = read_header(sector)

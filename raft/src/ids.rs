@@ -41,31 +41,38 @@ macro_rules! number {
 
 number!(
     /// An election term, which has at most one leader. Zero before the first election.
-    Term, "t"
+    Term,
+    "t"
 );
 number!(
     /// A log index. The first entry has index 1.
-    Index, "i"
+    Index,
+    "i"
 );
 number!(
     /// The id of a group member.
-    MemberId, "n"
+    MemberId,
+    "n"
 );
 number!(
     /// The sequence number of a [`Persist`](crate::Persist) effect. Starts at 1 when a node starts.
-    Sequence, "s"
+    Sequence,
+    "s"
 );
 number!(
     /// The number of a leader's heartbeat round within its term. Replies from a quorum confirm the
     /// round, and with it reads and the lease.
-    Round, "r"
+    Round,
+    "r"
 );
 number!(
     /// An id derived from a random value chosen at start, so that a member ignores replies meant
     /// for an earlier incarnation. Identifies ReadIndex requests and rebuilds.
-    Serial, "q"
+    Serial,
+    "q"
 );
 number!(
     /// The driver's id for a request. The effect that completes the request carries it.
-    Ticket, "#"
+    Ticket,
+    "#"
 );

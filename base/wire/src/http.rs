@@ -1,6 +1,6 @@
 //! Serves HTTP on a listener of the [`World`], with limits on idle and slow peers.
 
-use std::{convert::Infallible, time::Duration};
+use std::time::Duration;
 
 use hyper::{
     Request, Response,
@@ -35,7 +35,7 @@ pub fn serve_http<F, B>(
     respond: impl Fn(Request<Incoming>) -> F + Clone + Send + Sync + 'static,
 ) -> Owned
 where
-    F: Future<Output = Result<Response<B>, Infallible>> + Send + 'static,
+    F: Future<Output = Result<Response<B>, !>> + Send + 'static,
     B: Body<Data: Send, Error: std::error::Error + Send + Sync> + Send + 'static,
 {
     let context = world.clone();

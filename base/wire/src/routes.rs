@@ -3,7 +3,6 @@
 
 use std::{
     collections::BTreeMap,
-    convert::Infallible,
     sync::Arc,
     task::{Context, Poll},
 };
@@ -25,7 +24,7 @@ use crate::{
 pub(crate) const PEER_HEADER: &str = "plumeria-peer";
 
 /// The error type of a tonic service, which reports all failures as statuses instead.
-pub type ServiceError = Infallible;
+pub type ServiceError = !;
 
 type Route = BoxCloneSyncService<Request<Body>, Response<Body>, ServiceError>;
 

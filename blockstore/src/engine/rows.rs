@@ -87,8 +87,8 @@ pub(crate) fn unit_of(key: &[u8], value: &[u8]) -> Option<(u32, [u64; 4])> {
     let unit = u32::from_be_bytes(rest.try_into().ok()?);
     let value: &[u8; 32] = value.try_into().ok()?;
     let mut bits = [0; 4];
-    for (word, bytes) in bits.iter_mut().zip(value.chunks_exact(8)) {
-        *word = u64::from_le_bytes(bytes.try_into().ok()?);
+    for (word, bytes) in bits.iter_mut().zip(value.as_chunks::<8>().0) {
+        *word = u64::from_le_bytes(*bytes);
     }
     Some((unit, bits))
 }
@@ -96,8 +96,8 @@ pub(crate) fn unit_of(key: &[u8], value: &[u8]) -> Option<(u32, [u64; 4])> {
 /// The value of a bitmap row.
 pub(crate) fn unit_value(bits: &[u64; 4]) -> [u8; 32] {
     let mut value = [0; 32];
-    for (bytes, word) in value.chunks_exact_mut(8).zip(bits) {
-        bytes.copy_from_slice(&word.to_le_bytes());
+    for (bytes, word) in value.as_chunks_mut::<8>().0.iter_mut().zip(bits) {
+        *bytes = word.to_le_bytes();
     }
     value
 }
@@ -140,8 +140,8 @@ impl Entry {
         let number = |at: usize| Some(u64::from_le_bytes(value.get(at..at + 8)?.try_into().ok()?));
         let short = |at: usize| Some(u16::from_le_bytes(value.get(at..at + 2)?.try_into().ok()?));
         let mut sums = [0; PAGES];
-        for (sum, bytes) in sums.iter_mut().zip(value[27..].chunks_exact(4)) {
-            *sum = u32::from_le_bytes(bytes.try_into().ok()?);
+        for (sum, bytes) in sums.iter_mut().zip(value[27..].as_chunks::<4>().0) {
+            *sum = u32::from_le_bytes(*bytes);
         }
         Some(Self {
             slot: Slot(number(1)?),

@@ -334,7 +334,7 @@ impl Backfills {
             _ => return Err((joiner.clone(), Refusal::NotReady)),
         }
         let decrement = |backlog: u64| Some(backlog.saturating_sub(BLOCK));
-        let _ = replica.backlog.fetch_update(SeqCst, SeqCst, decrement);
+        let _ = replica.backlog.try_update(SeqCst, SeqCst, decrement);
         Ok(())
     }
 

@@ -115,6 +115,6 @@ fn compare(
 
 fn nonzero_page(content: &BlockContent, page: u32) -> Option<&[u8]> {
     let position = (content.pages & ((1 << page) - 1)).count_ones() as usize;
-    let bytes = content.body.chunks_exact(PAGE_BYTES).nth(position)?;
+    let bytes = content.body.as_chunks::<PAGE_BYTES>().0.get(position)?;
     (content.pages >> page & 1 == 1 && bytes.iter().any(|byte| *byte != 0)).then_some(bytes)
 }

@@ -173,9 +173,9 @@ impl State {
         let mut blocks = Vec::new();
         for key in changed {
             let mut block = Block { version: under.version(key), ..Block::default() };
-            for page in 0..PAGES {
+            for (page, slot) in block.pages.iter_mut().enumerate() {
                 // A damaged page must keep failing its checksum.
-                block.pages[page] = match under.page(key, page) {
+                *slot = match under.page(key, page) {
                     Ok(page) => page,
                     Err(_) => Some((Bytes::from_static(&[0; PAGE_BYTES]), 0)),
                 };

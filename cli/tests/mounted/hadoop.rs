@@ -63,10 +63,11 @@ fn file_commands_work_below_the_root() {
 
 #[test]
 fn mrjob_runs_steps_and_reports_counters_and_failures() {
-    // The test binary is in `PROFILE/deps` under the target directory.
+    // The test binary is somewhere below the target directory.
     let here = std::env::current_exe().unwrap();
-    let bin = here.ancestors().nth(3).unwrap().join("oracles/jobs/bin");
-    assert!(bin.join("mrjob").exists(), "install mrjob with scripts/testing/job-oracles");
+    let mut places = here.ancestors().map(|directory| directory.join("oracles/jobs/bin"));
+    let bin = places.find(|bin| bin.join("mrjob").exists());
+    let bin = bin.expect("install mrjob with scripts/testing/job-oracles");
     let script = r#"
         job() { "$bin/python" job.py --no-conf --python-bin "$bin/python" --no-bootstrap-mrjob "$@"; }
         cp /usr/share/common-licenses/GPL-3 text; job text | sort >expected

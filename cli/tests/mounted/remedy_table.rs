@@ -68,7 +68,7 @@ pub(crate) fn await_healthy(cluster: &str) {
 /// The commands in `remedy`, each with the machine that follows it after `on`.
 fn commands(remedy: &str) -> Vec<(&str, Option<&str>)> {
     let parts: Vec<&str> = remedy.split('`').skip(1).collect();
-    let pairs = parts.chunks_exact(2).map(|pair| {
+    let pairs = parts.as_chunks::<2>().0.iter().map(|pair| {
         let place = pair[1].strip_prefix(" on ");
         (pair[0], place.and_then(|text| text.split([' ', ',', ';', '.']).next()))
     });

@@ -4,7 +4,6 @@
 pub(crate) mod authority;
 
 use std::{
-    convert::Infallible,
     io,
     os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
@@ -27,15 +26,12 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A service and its name.
 #[derive(Clone)]
-pub(crate) struct Route(
-    &'static str,
-    BoxCloneSyncService<Request<Body>, Response<Body>, Infallible>,
-);
+pub(crate) struct Route(&'static str, BoxCloneSyncService<Request<Body>, Response<Body>, !>);
 
 impl Route {
     pub(crate) fn new<S>(service: S) -> Self
     where
-        S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>
+        S: Service<Request<Body>, Response = Response<Body>, Error = !>
             + NamedService
             + Clone
             + Send
@@ -88,7 +84,7 @@ impl Drop for Server {
 fn dispatch(
     routes: &[Route],
     request: Request<Body>,
-) -> BoxFuture<'static, Result<Response<Body>, Infallible>> {
+) -> BoxFuture<'static, Result<Response<Body>, !>> {
     let name = request.uri().path().split('/').nth(1).unwrap_or_default();
     match routes.iter().find(|route| route.0 == name) {
         Some(route) => Box::pin(route.1.clone().oneshot(request)),

@@ -98,7 +98,6 @@ macro_rules! main {
 }
 
 /// Parses the command line and runs one of `programs`. Called by [`main!`](crate::main!).
-#[must_use]
 pub fn main(programs: JobRegistry) -> ExitCode {
     let words: Vec<_> = std::env::args_os().collect();
     let arguments = match Arguments::try_parse_from(&words) {

@@ -1,6 +1,6 @@
 //! Serves a snapshot or a read replica to the kernel. Such a mount has no session and takes no locks.
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use client::{
     Connector, Outgoing, ReadReplica,
@@ -99,8 +99,8 @@ async fn report_deletion(
     connector: &Connector,
     mount: &mount::Mount,
     snapshot_id: Option<u32>,
-) -> Infallible {
-    let Some(id) = snapshot_id else { return std::future::pending().await };
+) -> ! {
+    let Some(id) = snapshot_id else { std::future::pending().await };
     loop {
         world.clock.sleep(DELETION_POLL_INTERVAL).await;
         if let Ok(catalog) = connector.catalog().await {

@@ -80,7 +80,11 @@ pub(crate) async fn add(
 async fn unfinished(disk: &dyn VirtualDisk, first: u32, count: u32) -> Result<Vec<InodeNo>, Error> {
     let length = u64::from(count) * truncation_list::BYTES as u64;
     let pages = read_unless_damaged(disk, truncation_list::address(first), length).await?;
-    let lists = pages.chunks_exact(truncation_list::BYTES).filter_map(truncation_list::decode);
+    let lists = pages
+        .as_chunks::<{ truncation_list::BYTES }>()
+        .0
+        .iter()
+        .filter_map(|page| truncation_list::decode(page));
     let mut reads = Vec::new();
     for range in lists.flatten() {
         let last = range.end().0;
@@ -96,8 +100,9 @@ async fn unfinished_in(disk: &dyn VirtualDisk, range: InodeRange) -> Result<Vec<
     let (first, last) = range.into_inner();
     let length = (last.0 - first.0 + 1) * INODE_BYTES;
     let bytes = read_unless_damaged(disk, first.address(), length).await?;
-    let inodes = (first.0..).map(InodeNo).zip(bytes.chunks_exact(INODE_BYTES as usize));
-    Ok(inodes.filter(|(_, image)| is_unfinished(image)).map(|(ino, _)| ino).collect())
+    let inodes =
+        (first.0..).map(InodeNo).zip(bytes.as_chunks::<{ INODE_BYTES as usize }>().0.iter());
+    Ok(inodes.filter(|(_, image)| is_unfinished(*image)).map(|(ino, _)| ino).collect())
 }
 
 fn is_unfinished(image: &[u8]) -> bool {

@@ -61,12 +61,12 @@ fn siphash(bytes: &[u8], HashKey([k0, k1]): HashKey) -> u64 {
         k0 ^ 0x6c79_6765_6e65_7261,
         k1 ^ 0x7465_6462_7974_6573,
     ];
-    let mut words = bytes.chunks_exact(8);
-    for word in &mut words {
-        compress(&mut v, super::bytes::get_u64(word, 0));
+    let (words, rest) = bytes.as_chunks();
+    for word in words {
+        compress(&mut v, u64::from_le_bytes(*word));
     }
     let mut last = (bytes.len() as u64) << 56;
-    for (i, byte) in words.remainder().iter().enumerate() {
+    for (i, byte) in rest.iter().enumerate() {
         last |= u64::from(*byte) << (8 * i);
     }
     compress(&mut v, last);

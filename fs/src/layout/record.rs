@@ -181,7 +181,8 @@ impl Iterator for Differences<'_> {
         let new = self.new;
         let mut at = self.at;
         while at < new.len() {
-            let words = old[at..].chunks_exact(8).zip(new[at..].chunks_exact(8));
+            let words =
+                old[at..].as_chunks::<8>().0.iter().zip(new[at..].as_chunks::<8>().0.iter());
             at += 8 * words.take_while(|(a, b)| a == b).count();
             while at < new.len() && old[at] == new[at] {
                 at += 1;

@@ -37,7 +37,7 @@ pub(crate) fn encode(inos: &[InodeNo]) -> Vec<u8> {
     let fitting = GAPS.into_iter().find(|gap| groups(*gap).count() <= MAX_RANGES);
     let mut bytes = vec![0; BYTES];
     let mut count = 0;
-    let entries = bytes[FIRST_RANGE..].chunks_exact_mut(RANGE_BYTES);
+    let entries = bytes[FIRST_RANGE..].as_chunks_mut::<RANGE_BYTES>().0.iter_mut();
     for (group, entry) in groups(fitting.unwrap_or(GAPS[GAPS.len() - 1])).zip(entries) {
         put_u64(entry, 0, group[0].0);
         put_u64(entry, 8, group[group.len() - 1].0);
@@ -56,8 +56,8 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<Vec<InodeRange>> {
         && get_u32(bytes, 0) == MAGIC
         && get_u32(bytes, CHECKSUM) == crc32_iscsi(&bytes[COUNT..])
         && get_u32(bytes, COUNT) as usize <= MAX_RANGES;
-    let entries = is_intact.then(|| bytes[FIRST_RANGE..].chunks_exact(RANGE_BYTES))?;
-    let decode = |entry: &[u8]| {
+    let entries = is_intact.then(|| bytes[FIRST_RANGE..].as_chunks::<RANGE_BYTES>().0.iter())?;
+    let decode = |entry: &[u8; RANGE_BYTES]| {
         let first = InodeNo(get_u64(entry, 0));
         let last = InodeNo(get_u64(entry, 8));
         let is_valid = first.is_valid() && last.is_valid() && first.segment() == last.segment();

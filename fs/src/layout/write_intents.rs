@@ -39,7 +39,7 @@ pub(crate) fn encode(session: SessionId, ranges: &[Range<u64>]) -> Vec<u8> {
     put_u32(&mut bytes, 0, MAGIC);
     put_u64(&mut bytes, SESSION, session.0);
     put_u32(&mut bytes, COUNT, ranges.len() as u32);
-    for (range, entry) in ranges.iter().zip(bytes[FIRST_RANGE..].chunks_exact_mut(RANGE_BYTES)) {
+    for (range, entry) in ranges.iter().zip(bytes[FIRST_RANGE..].as_chunks_mut::<RANGE_BYTES>().0) {
         put_u64(entry, 0, range.start);
         put_u64(entry, 8, range.end);
     }
@@ -55,8 +55,8 @@ pub(crate) fn decode(bytes: &[u8], session: SessionId) -> Option<Vec<Range<u64>>
         && get_u32(bytes, CHECKSUM) == crc32_iscsi(&bytes[SESSION..])
         && get_u64(bytes, SESSION) == session.0
         && get_u32(bytes, COUNT) as usize <= MAX_RANGES;
-    let entries = is_intact.then(|| bytes[FIRST_RANGE..].chunks_exact(RANGE_BYTES))?;
-    let decode = |entry: &[u8]| {
+    let entries = is_intact.then(|| bytes[FIRST_RANGE..].as_chunks::<RANGE_BYTES>().0.iter())?;
+    let decode = |entry: &[u8; RANGE_BYTES]| {
         let start = get_u64(entry, 0);
         let end = get_u64(entry, 8);
         (start < end && (start | end).is_multiple_of(PAGE)).then_some(start..end)

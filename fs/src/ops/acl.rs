@@ -40,7 +40,9 @@ impl Acl {
             return Err(Error::Invalid);
         }
         let entries: Vec<Entry> = rest
-            .chunks_exact(8)
+            .as_chunks::<8>()
+            .0
+            .iter()
             .map(|raw| Entry {
                 tag: u16::from_le_bytes([raw[0], raw[1]]),
                 permissions: u16::from_le_bytes([raw[2], raw[3]]) & 7,

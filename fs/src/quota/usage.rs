@@ -26,8 +26,13 @@ pub(super) async fn read_ledgers(
     number: u32,
 ) -> Result<Vec<LedgerPage>, Error> {
     let bytes = slots::read_ledger_pages(disk, number, slots::count(disk).await?).await?;
-    let decode = |page| LedgerPage::decode(&TextPage::decode(page)?);
-    Ok(bytes.chunks_exact(PAGE as usize).map(decode).collect::<Result<_, Damaged>>()?)
+    let decode = |page: &[u8; PAGE as usize]| LedgerPage::decode(&TextPage::decode(page)?);
+    Ok(bytes
+        .as_chunks::<{ PAGE as usize }>()
+        .0
+        .iter()
+        .map(decode)
+        .collect::<Result<_, Damaged>>()?)
 }
 
 /// Returns `session` if it no longer has a journal in `slot`.

@@ -71,7 +71,7 @@ impl Walk {
         let pages = disk.read(first.inode_map(), u64::from(SEGMENTS_PER_READ) * 2 * PAGE).await?;
         let segments = (self.at..).map_while(SegmentNo::new);
         let mut used = Vec::new();
-        for (segment, pages) in segments.zip(pages.chunks_exact(2 * PAGE as usize)) {
+        for (segment, pages) in segments.zip(pages.as_chunks::<{ 2 * PAGE as usize }>().0) {
             let (inodes, orphans) = pages.split_at(PAGE as usize);
             let inodes = Bitmap::decode(inodes);
             let orphans = Bitmap::decode(orphans);

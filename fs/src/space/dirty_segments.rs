@@ -73,9 +73,10 @@ pub(crate) async fn list(disk: &dyn VirtualDisk) -> Result<Vec<SegmentNo>, Error
         let length = u64::from(SEGMENTS_PER_READ) * SEGMENT_BYTES;
         let bytes = disk.read(first.space_head(), length).await?;
         let segments = (first.get()..).map_while(SegmentNo::new);
-        for (segment, pages) in segments.zip(bytes.chunks_exact(SEGMENT_BYTES as usize)) {
+        for (segment, pages) in segments.zip(bytes.as_chunks::<{ SEGMENT_BYTES as usize }>().0) {
             // A page that was ever written starts with a magic number.
-            let is_blank = pages.chunks_exact(PAGE as usize).all(|page| page[..4] == [0; 4]);
+            let is_blank =
+                pages.as_chunks::<{ PAGE as usize }>().0.iter().all(|page| page[..4] == [0; 4]);
             gap = if is_blank { gap + 1 } else { 0 };
             if Bitmap::decode(&pages[..PAGE as usize]).is_ok_and(|head| head.is_dirty()) {
                 dirty.push(segment);

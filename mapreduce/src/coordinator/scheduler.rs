@@ -301,7 +301,7 @@ impl Scheduler {
     pub(crate) fn handle(&mut self, now: Time, event: Event) -> Vec<Effect> {
         let mut effects = Vec::new();
         if let Some(over) = &self.over {
-            effects.extend(Some(over.clone()).filter(|_| event == Event::Resumed));
+            effects.extend((event == Event::Resumed).then(|| over.clone()));
             return effects;
         }
         match event {

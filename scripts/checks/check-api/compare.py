@@ -9,6 +9,9 @@ from listing import Listing, Property
 # The name of one of the workspace's types or traits.
 NAME = re.compile(r"(\{[\w:]+\})")
 
+# `derive(PartialEq)` implements this trait, with bounds that depend on the compiler's version.
+DERIVED_MARKER = "std::marker::StructuralPartialEq for "
+
 LOSSES = {
     Property.CONST_FN: "is no longer a `const fn`",
     Property.VARIANT_IMPORTS: "its variants cannot be imported; use `pub use New as Old`",
@@ -45,12 +48,17 @@ def differences(old: Listing, new: Listing) -> Iterator[tuple[str, str]]:
         # Either the type's path is reported as missing, or the type had no exported path.
         if not all(name in names for name in NAME.findall(subject)):
             continue
+        # Types that are local to a function all have this name, and no program can use them.
+        if subject.endswith(" for _"):
+            continue
         after = new.get((rename(subject, names), property))
         if after is None:
             yield subject, LOSSES.get(property, "is missing")
         elif property in ADDITIONS:
             for member in set(after.split()) - set(before.split()):
                 yield f"{subject}::{member}", ADDITIONS[property]
+        elif subject.startswith(DERIVED_MARKER):
+            continue
         elif not matches(before, after, names):
             yield subject, f"changed from `{rename(before, names)}` to `{after}`"
 

@@ -45,6 +45,8 @@ class Workspace:
         self.libraries: dict[str, Json] = {}
         self.programs: list[Json] = []
         self.out_dirs: dict[str, str] = {}
+        # rustdoc searches these for indirect dependencies.
+        self.artifact_dirs: list[Path] = []
         message_format = "--message-format=json-render-diagnostics"
         for line in cargo(
             "check", f"--profile={profile}", "--workspace", "--lib", "--bins", message_format
@@ -53,6 +55,7 @@ class Workspace:
             if message["reason"] == "build-script-executed":
                 self.out_dirs[message["package_id"]] = message["out_dir"]
             elif message["reason"] == "compiler-artifact":
+                self.artifact_dirs.append(Path(message["filenames"][0]).parent)
                 # The dependencies of build scripts have a second artifact, which is an rlib.
                 is_macro = message["target"]["kind"] == ["proc-macro"]
                 if message["target"]["kind"] == ["bin"]:
@@ -91,7 +94,7 @@ class Workspace:
             if own := self.libraries.get(member):
                 arguments.append(f"--extern={own['target']['name']}={own['filenames'][0]}")
         arguments.append(f"--edition={target['edition']}")
-        arguments.append(f"-Ldependency={Path(library['filenames'][0]).parent}")
+        arguments += [f"-Ldependency={directory}" for directory in self.artifact_dirs]
         arguments += [f'--cfg=feature="{feature}"' for feature in library["features"]]
         for dependency in self.dependencies[member]:
             is_normal = any(use["kind"] is None for use in dependency["dep_kinds"])

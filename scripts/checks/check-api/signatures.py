@@ -119,7 +119,8 @@ class Printer:
             case "resolved_path":
                 return self.path(inner)
             case "primitive":
-                return str(inner)
+                # The listings have `!` under the name of its alias.
+                return "std::convert::Infallible" if inner == "never" else str(inner)
             case "generic":
                 return self.scope.get(inner, str(inner))
             case "tuple":

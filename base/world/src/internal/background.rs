@@ -62,7 +62,6 @@ pub fn spawn(
 }
 
 /// Lists `work` as a task of its own, whoever polls it.
-#[must_use]
 pub fn listed<'a>(world: &World, name: &'static str, work: BoxFuture<'a, ()>) -> BoxFuture<'a, ()> {
     let status = Arc::new(Mutex::new(Status { name, ..Status::default() }));
     let mut tasks = TASKS.lock();

@@ -147,7 +147,7 @@ impl Leases {
         let renewed = self.current_lease(id, server)?.report.received;
         // A running server renews three times per lease.
         let is_recent = renewed != Time::ZERO && view.now.since(renewed) < view.lease * 2 / 3;
-        Some((server.address.clone()?, renewed)).filter(|_| is_recent)
+        is_recent.then_some((server.address.clone()?, renewed))
     }
 
     /// Denies these incarnations any further lease.

@@ -1,6 +1,6 @@
 //! Tells the parent process why a block server on an old image of its disk does not start.
 
-use std::{convert::Infallible, time::Duration};
+use std::time::Duration;
 
 use blockstore::map::MapClient;
 use world::World;
@@ -28,7 +28,7 @@ pub(crate) async fn report_wait<T>(
             "block server {node} runs on an old image of its disk, and waits until other servers \
              have its data; see `plumeria health`"
         ));
-        std::future::pending::<Infallible>().await
+        std::future::pending::<!>().await
     };
     tokio::select! {
         biased;

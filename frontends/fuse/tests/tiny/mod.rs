@@ -302,7 +302,7 @@ impl FileSystem for Tiny {
                     kind: entry.attributes.kind,
                     name: name.clone(),
                     cookie: at as u64 + 1,
-                    entry: Some(entry).filter(|_| attributes && !(omit && at % 2 == 0)),
+                    entry: (attributes && !(omit && at % 2 == 0)).then_some(entry),
                 })
             })
             .collect()

@@ -142,7 +142,7 @@ fn update_pid_file(pid: u32) {
 }
 
 /// Replaces this process by the installed program, which frees its memory and its old release.
-fn exec_supervisor(link: &Channel, command: &Channel) -> io::Result<std::convert::Infallible> {
+fn exec_supervisor(link: &Channel, command: &Channel) -> io::Result<!> {
     let (link, command) =
         (link.as_fd().try_clone_to_owned()?, command.as_fd().try_clone_to_owned()?);
     Err(launch::own_command()?.arg("mount-supervisor").stdin(link).stdout(command).exec())

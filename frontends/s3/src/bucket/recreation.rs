@@ -19,7 +19,7 @@ const OTHER: u8 = 0x20;
 
 /// The permissions of the entries with `tag`. The entries follow a version of four bytes.
 fn entries(acl: &[u8], tag: u8) -> impl Iterator<Item = u32> {
-    let all = acl.get(4..).unwrap_or_default().chunks_exact(8);
+    let all = acl.get(4..).unwrap_or_default().as_chunks::<8>().0.iter();
     all.filter(move |entry| entry[0] == tag).map(|entry| u32::from(entry[2]))
 }
 

@@ -1,6 +1,6 @@
 //! Serves the requests of one connection.
 
-use std::{convert::Infallible, pin::pin, sync::Arc};
+use std::{pin::pin, sync::Arc};
 
 use futures_util::future::select;
 use http::{HeaderValue, Request, StatusCode, header};
@@ -67,7 +67,7 @@ async fn serve_requests(shared: &Arc<Shared>, stream: Box<dyn Stream>, handshake
     let service = service_fn(move |request| {
         let busy = own.begin_request();
         let response = respond(Arc::clone(&context), Arc::clone(&own), request);
-        async move { Ok::<_, Infallible>(response.await.map(|body| keep_busy(body, busy))) }
+        async move { Ok::<_, !>(response.await.map(|body| keep_busy(body, busy))) }
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())

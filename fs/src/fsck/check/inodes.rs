@@ -59,7 +59,7 @@ impl Check<'_> {
             let count = INODES_PER_READ.min(end - at);
             let first = Offset(start(segment).0 + u64::from(at) * INODE_BYTES);
             let bytes = self.disk.read(first, u64::from(count) * INODE_BYTES).await?;
-            for (i, block) in bytes.chunks_exact(INODE_BYTES as usize).enumerate() {
+            for (i, block) in bytes.as_chunks::<{ INODE_BYTES as usize }>().0.iter().enumerate() {
                 let index = at + i as u32;
                 if let Some(ino) = InodeNo::new(segment, index) {
                     self.inode(ino, block, map.get(index), orphans.get(index));

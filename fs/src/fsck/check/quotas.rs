@@ -130,7 +130,7 @@ impl Check<'_> {
         let slots = slots::count(&*self.disk).await?;
         for number in 0..LEDGER_PAGES {
             let bytes = slots::read_ledger_pages(&*self.disk, number, slots).await?;
-            for (slot, block) in (0..).zip(bytes.chunks_exact(PAGE as usize)) {
+            for (slot, block) in (0..).zip(bytes.as_chunks::<{ PAGE as usize }>().0) {
                 let page = TextPage::decode(block).and_then(|page| LedgerPage::decode(&page));
                 let page = self.undamaged(ledger_address(number, slot), page);
                 let Some(page) = page.filter(|page| !page.is_blank()) else { continue };

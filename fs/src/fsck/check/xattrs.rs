@@ -155,7 +155,7 @@ async fn read_text(
     pages: usize,
 ) -> Result<Vec<u8>, Failure> {
     let mut text = Vec::new();
-    for page in disk.read(at, pages as u64 * PAGE).await?.chunks_exact(PAGE as usize) {
+    for page in disk.read(at, pages as u64 * PAGE).await?.as_chunks::<{ PAGE as usize }>().0 {
         let page = TextPage::decode(page)?;
         text.extend_from_slice(page.text());
         if page.text().len() < TEXT_CAPACITY {

@@ -39,7 +39,7 @@ impl Planner {
             next += 1;
             let head = segment.space_head();
             let pages = self.disk.read(head, SEGMENT_BITMAP_BYTES).await?;
-            for (number, page) in (0..).zip(pages.chunks_exact(PAGE as usize)) {
+            for (number, page) in (0..).zip(pages.as_chunks::<{ PAGE as usize }>().0) {
                 let at = Offset(head.0 + number * PAGE);
                 if Block::at(at).is_some() && self.add_bitmap(at, page) {
                     self.space_segments = self.space_segments.max(next);

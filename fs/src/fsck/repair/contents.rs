@@ -65,8 +65,11 @@ impl Planner {
             return Ok(matches!(inode.body, Body::Target(_)));
         };
         let bytes = self.disk.read(extent.address(), pages * PAGE).await?;
-        let length = |page| TextPage::decode(page).map(|page| page.text().len() as u64);
-        let length: Result<u64, _> = bytes.chunks_exact(PAGE as usize).map(length).sum();
+        let length = |page: &[u8; PAGE as usize]| {
+            TextPage::decode(page).map(|page| page.text().len() as u64)
+        };
+        let length: Result<u64, _> =
+            bytes.as_chunks::<{ PAGE as usize }>().0.iter().map(length).sum();
         Ok(length == Ok(inode.size))
     }
 

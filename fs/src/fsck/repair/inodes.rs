@@ -44,7 +44,7 @@ impl Planner {
                 .buffered(MAX_CONCURRENT_REQUESTS)
                 .try_collect()
                 .await?;
-            let pairs = bitmaps.chunks_exact(2 * PAGE as usize);
+            let pairs = bitmaps.as_chunks::<{ 2 * PAGE as usize }>().0.iter();
             for ((segment, pair), probe) in batch.into_iter().zip(pairs).zip(probes) {
                 let (inodes, orphans) = pair.split_at(PAGE as usize);
                 let has_bitmap = self.add_bitmap(segment.inode_map(), inodes)
@@ -66,7 +66,7 @@ impl Planner {
             if is_zero(&bytes) {
                 continue;
             }
-            for (index, block) in (first..).zip(bytes.chunks_exact(INODE_BYTES as usize)) {
+            for (index, block) in (first..).zip(bytes.as_chunks::<{ INODE_BYTES as usize }>().0) {
                 if let Some(ino) = InodeNo::new(segment, index) {
                     self.scan_inode(ino, block);
                 }

@@ -146,7 +146,7 @@ impl Planner {
         for number in 0..LEDGER_PAGES {
             let bytes = slots::read_ledger_pages(&*self.disk, number, slots).await?;
             let mut first = LedgerPage::new(NO_SESSION);
-            for (slot, block) in (0..).zip(bytes.chunks_exact(PAGE as usize)) {
+            for (slot, block) in (0..).zip(bytes.as_chunks::<{ PAGE as usize }>().0) {
                 if is_zero(block) {
                     continue;
                 }

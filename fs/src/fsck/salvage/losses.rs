@@ -107,7 +107,7 @@ async fn find_nameless(
         for first in (0..BITMAP_BITS).step_by(INODES_PER_READ as usize) {
             let length = u64::from(INODES_PER_READ.min(BITMAP_BITS - first)) * INODE_BYTES;
             let bytes = disk.read(inode_address(segment, first), length).await?;
-            for (index, block) in (first..).zip(bytes.chunks_exact(INODE_BYTES as usize)) {
+            for (index, block) in (first..).zip(bytes.as_chunks::<{ INODE_BYTES as usize }>().0) {
                 if let Some(ino) = InodeNo::new(segment, index).filter(|ino| !named.contains(ino))
                     && let Ok(Some(inode)) = InodeBlock::decode(block)
                     && !inode.is_free()

@@ -130,7 +130,7 @@ fn put_sequence(values: &[&[u8]], out: &mut Vec<u8>) {
 
 /// Appends alternating keys and values in the order of the keys.
 fn put_map(values: &[&[u8]], out: &mut Vec<u8>) {
-    let mut entries: Vec<_> = values.chunks_exact(2).collect();
+    let mut entries: Vec<_> = values.as_chunks::<2>().0.iter().collect();
     entries.sort_by(|one, other| compare(one[0], other[0]));
     out.push(b'{');
     for (index, entry) in entries.iter().enumerate() {

@@ -3,7 +3,7 @@
 //!
 //! The client of `object_store` does not show the progress of an upload, so this module builds its own.
 
-use std::{convert::Infallible, fmt, sync::Arc, time::Duration};
+use std::{fmt, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
@@ -152,7 +152,7 @@ fn watched_body(bytes: Bytes, progress: Progress) -> Body {
     let starts = stream::iter((0..bytes.len()).step_by(UPLOAD_STEP_BYTES));
     Body::wrap_stream(starts.map(move |start| {
         progress.note_sent();
-        Ok::<_, Infallible>(bytes.slice(start..bytes.len().min(start + UPLOAD_STEP_BYTES)))
+        Ok::<_, !>(bytes.slice(start..bytes.len().min(start + UPLOAD_STEP_BYTES)))
     }))
 }
 

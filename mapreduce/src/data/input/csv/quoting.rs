@@ -9,7 +9,7 @@
 
 use csv_core::{ReadRecordResult, Reader, ReaderBuilder};
 
-const DELIMITERS: [u8; 4] = [b',', b';', b'\t', b'|'];
+const DELIMITERS: [u8; 4] = *b",;\t|";
 
 /// Whether one of the usual delimiters occurs in `text`.
 pub(super) fn has_delimiter(text: &[u8]) -> bool {

@@ -210,9 +210,8 @@ impl Worker {
 
 /// Decodes the value of a sector, and reports a violation if it was never written there.
 fn value_of(shared: &mut Shared, sector: Sector, bytes: &[u8]) -> Option<Value> {
-    let words = bytes.chunks_exact(8);
-    let values: BTreeSet<Value> =
-        words.map(|word| word.first_chunk::<8>().map_or(0, |w| u64::from_le_bytes(*w))).collect();
+    let (words, _) = bytes.as_chunks();
+    let values: BTreeSet<Value> = words.iter().copied().map(u64::from_le_bytes).collect();
     let value = values.first().copied().unwrap_or_default();
     shared.count_check(history::CHECKSUMS);
     if values.len() != 1 || !shared.history.was_written(sector, value) {
@@ -252,7 +251,8 @@ pub(super) fn check_strong_read(
     shared.log(now, || format!("session {session} reads {value} from {sector}"));
     // In a lossy schedule only flushed writes and the reader's own writes must be visible.
     // A later flush resends lost writes, which a snapshot then lacks.
-    let (flushed, own) = (shared.lossy.then_some(began), Some(session).filter(|_| shared.lossy));
+    let flushed = shared.lossy.then_some(began);
+    let own = shared.lossy.then_some(session);
     let name = if shared.lossy { history::FLUSHED } else { history::STALE };
     shared.count_check(name);
     if let Some(missing) = shared.history.superseding_write((sector, value), began, (flushed, own))

@@ -1,6 +1,6 @@
 //! The clients of a schedule. Each client slot runs one session after another.
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use lockservice::{Error, Router, Service, SessionId, clerk, message::Kind};
@@ -162,7 +162,7 @@ async fn run_client(
     sharded: bool,
     stage: Arc<SharedStage>,
     completed: Vec<Arc<SharedStage>>,
-) -> Result<Infallible, Error> {
+) -> Result<!, Error> {
     let mut process = launcher.start().await?;
     let worker = |(completed, number)| Worker {
         number,

@@ -38,7 +38,7 @@ fn observe(burst: u64, rest: Duration) -> Observed {
     world.spawn("writer", async move {
         let name = Dirent { dir, number: 0 }.name();
         let ino = writer.create(dir, &name, 0o644, Caller::default()).await.unwrap().attributes.ino;
-        for number in 0_u64.. {
+        for number in 0..u64::MAX {
             let started = clock.now();
             writer.write(ino, 0, Bytes::from(number.to_be_bytes().to_vec())).await.unwrap();
             let has_waited = clock.now().since(started) > Duration::from_millis(30);
