@@ -97,7 +97,7 @@ impl Output {
             return;
         }
         let mut table = Table::new();
-        table.load_preset(presets::NOTHING);
+        table.load_style(presets::NOTHING);
         table.set_header(header.iter().map(|title| {
             let cell = Cell::new(printable(title));
             if self.terminal { cell.fg(Color::DarkGrey) } else { cell }

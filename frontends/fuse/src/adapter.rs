@@ -9,13 +9,12 @@ use std::{
     os::unix::ffi::OsStrExt,
     path::Path,
     sync::{Arc, OnceLock},
-    time::SystemTime,
 };
 
 use fuser::{
-    FileHandle, INodeNo, KernelConfig, LockOwner, OpenFlags, Owner, ReplyAttr, ReplyCreate,
-    ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock, ReplyOpen,
-    ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
+    FileHandle, INodeNo, KernelConfig, LockOwner, LockType, Mode, OpenFlags, Owner, ReplyAttr,
+    ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock,
+    ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, SecurityContext, SetAttr, WriteFlags,
 };
 
 use self::dispatch::{LockApi, process};
@@ -30,10 +29,10 @@ use crate::{
     ioctl::Command,
     lock_waits::LockWaits,
     operation::Operation as Op,
-    readdir::RawDevice,
     reader_pause::WAKE_ATTRIBUTE,
     response::{
-        Created, IoctlOutput, Listing, Offset, OpenDirectory, OpenFile, Reply as _, Written, Xattr,
+        Copied, Created, IoctlOutput, Listing, Offset, OpenDirectory, OpenFile, Reply as _,
+        Written, Xattr,
     },
     root::Root,
     runner::Runner,
@@ -44,12 +43,13 @@ use crate::{
 const READDIR_BATCH: usize = 1024;
 /// The same limit for READDIRPLUS, whose entries are larger.
 const READDIRPLUS_BATCH: usize = 192;
+/// The most that one request copies. It is a whole number of pages, so the next one is aligned too.
+const MAX_COPY_BYTES: u32 = !0xfff;
 
 /// Implements fuser's trait on top of a [`FileSystem`].
 pub(crate) struct Adapter<F> {
     pub(crate) fs: Arc<F>,
     pub(crate) runner: Runner,
-    pub(crate) raw: Arc<RawDevice>,
     pub(crate) root: Root,
     pub(crate) lock_waits: Arc<LockWaits>,
     /// Already set if another process has made the mount.
@@ -107,8 +107,8 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     }
 
     fn statx(
-        &self, request: &Request, ino: INodeNo, handle: Option<FileHandle>, _flags: u32,
-        _: fuser::StatxMask, reply: fuser::ReplyStatx,
+        &self, request: &Request, ino: INodeNo, handle: Option<FileHandle>, _: fuser::StatxMask,
+        reply: fuser::ReplyStatx,
     ) {
         let ino = self.root.resolve(ino);
         let handle = handle.map(|handle| handle.0);
@@ -118,14 +118,12 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     }
 
     fn setattr(
-        &self, request: &Request, ino: INodeNo, mode: Option<u32>, uid: Option<u32>,
-        gid: Option<u32>, size: Option<u64>, atime: Option<TimeOrNow>, mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>, handle: Option<FileHandle>, _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>, _bkuptime: Option<SystemTime>,
-        _: Option<fuser::BsdFileFlags>, kill_suid_gid: bool, reply: ReplyAttr,
+        &self, request: &Request, ino: INodeNo, changes: SetAttr, handle: Option<FileHandle>,
+        kill_suid_gid: bool, reply: ReplyAttr,
     ) {
         let ino = self.root.resolve(ino);
-        let mode = mode.map(|mode| (mode & 0o7777) as u16);
+        let SetAttr { mode, uid, gid, size, atime, mtime, .. } = changes;
+        let mode = mode.map(|mode| mode.bits());
         let (atime, mtime) = (atime.map(time_in), mtime.map(time_in));
         let set = SetAttributes { mode, uid, gid, size, atime, mtime };
         let process = process(request);
@@ -145,16 +143,15 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     }
 
     fn mknod(
-        &self, request: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, rdev: u32,
-        owner: Owner, reply: ReplyEntry,
+        &self, request: &Request, parent: INodeNo, name: &OsStr, kind: fuser::FileType, mode: Mode,
+        umask: Mode, rdev: u32, owner: Owner, _: &[SecurityContext<'_>], reply: ReplyEntry,
     ) {
-        let Some(kind) = kind_in(mode) else { return reply.fail(Errno::INVAL) };
-        self.make(request, parent, name, new_node(owner, kind, mode, umask, rdev), reply);
+        self.make(request, parent, name, new_node(owner, kind_in(kind), mode, umask, rdev), reply);
     }
 
     fn mkdir(
-        &self, request: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, owner: Owner,
-        reply: ReplyEntry,
+        &self, request: &Request, parent: INodeNo, name: &OsStr, mode: Mode, umask: Mode,
+        owner: Owner, _: &[SecurityContext<'_>], reply: ReplyEntry,
     ) {
         self.make(request, parent, name, new_node(owner, Kind::Directory, mode, umask, 0), reply);
     }
@@ -177,7 +174,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
 
     fn symlink(
         &self, request: &Request, parent: INodeNo, name: &OsStr, target: &Path, owner: Owner,
-        reply: ReplyEntry,
+        _: &[SecurityContext<'_>], reply: ReplyEntry,
     ) {
         let parent = self.root.resolve(parent);
         let (name, target) = (name.as_bytes().to_vec(), target.as_os_str().as_bytes().to_vec());
@@ -231,24 +228,25 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     }
 
     fn create(
-        &self, request: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, flags: i32,
-        _kill_suid_gid: bool, owner: Owner, reply: ReplyCreate,
+        &self, request: &Request, parent: INodeNo, name: &OsStr, mode: Mode, umask: Mode,
+        flags: OpenFlags, _kill_suid_gid: bool, owner: Owner, _: &[SecurityContext<'_>],
+        reply: ReplyCreate,
     ) {
         let parent = self.root.resolve(parent);
         let name = name.as_bytes().to_vec();
         let new = new_node(owner, Kind::File, mode, umask, 0);
-        self.run_open(Op::Create, parent.0, request, flags, reply, |fs, flags| async move {
+        self.run_open(Op::Create, parent.0, request, flags.0, reply, |fs, flags| async move {
             Ok(Created(fs.create(Ino(parent.0), &name, new, flags).await?, flags))
         });
     }
 
     fn tmpfile(
-        &self, request: &Request, parent: INodeNo, mode: u32, umask: u32, flags: i32,
-        _kill_suid_gid: bool, owner: Owner, reply: ReplyCreate,
+        &self, request: &Request, parent: INodeNo, mode: Mode, umask: Mode, flags: OpenFlags,
+        _kill_suid_gid: bool, owner: Owner, _: &[SecurityContext<'_>], reply: ReplyCreate,
     ) {
         let parent = self.root.resolve(parent);
         let new = new_node(owner, Kind::File, mode, umask, 0);
-        self.run_open(Op::Create, parent.0, request, flags, reply, |fs, flags| async move {
+        self.run_open(Op::Create, parent.0, request, flags.0, reply, |fs, flags| async move {
             Ok(Created(fs.create_unnamed(Ino(parent.0), new, flags).await?, flags))
         });
     }
@@ -314,12 +312,11 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
 
     fn getlk(
         &self, request: &Request, ino: INodeNo, _: FileHandle, owner: LockOwner, first: u64,
-        last: u64, kind: i32, pid: u32, reply: ReplyLock,
+        last: u64, kind: LockType, reply: ReplyLock,
     ) {
         let ino = self.root.resolve(ino);
-        let lock = lock_in(owner, pid, (first, last), kind);
+        let lock = lock_in(owner, 0, (first, last), kind);
         self.run(Op::Lock, ino.0, request, reply, |fs| async move {
-            let lock = lock.ok_or(Errno::INVAL)?;
             let conflict = fs.getlk(Ino(ino.0), lock).await?;
             Ok(conflict.unwrap_or(FileLock { kind: LockKind::Unlock, ..lock }))
         });
@@ -327,15 +324,15 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
 
     fn setlk(
         &self, request: &Request, ino: INodeNo, handle: FileHandle, owner: LockOwner, first: u64,
-        last: u64, kind: i32, pid: u32, sleep: bool, reply: ReplyEmpty,
+        last: u64, kind: LockType, pid: u32, sleep: bool, reply: ReplyEmpty,
     ) {
         let lock = lock_in(owner, pid, (first, last), kind);
         self.lock(request, LockApi::Fcntl, (ino, handle), lock, sleep, reply);
     }
 
     fn flock(
-        &self, request: &Request, ino: INodeNo, handle: FileHandle, owner: LockOwner, kind: i32,
-        pid: u32, sleep: bool, reply: ReplyEmpty,
+        &self, request: &Request, ino: INodeNo, handle: FileHandle, owner: LockOwner,
+        kind: LockType, pid: u32, sleep: bool, reply: ReplyEmpty,
     ) {
         let lock = lock_in(owner, pid, (0, i64::MAX.unsigned_abs()), kind);
         self.lock(request, LockApi::Flock, (ino, handle), lock, sleep, reply);
@@ -378,11 +375,10 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         reply: ReplyDirectoryPlus,
     ) {
         let ino = self.root.resolve(ino);
-        let (raw, id) = (self.raw.clone(), request.request_id().0);
         self.run(Op::Readdir, ino.0, request, reply, |fs| async move {
             fs.check_handle(Ino(ino.0), handle.0)?;
             let entries = fs.readdir(Ino(ino.0), offset, READDIRPLUS_BATCH, true).await?;
-            Ok(Listing { entries, raw, request: id })
+            Ok(Listing(entries))
         });
     }
 
@@ -433,11 +429,11 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     }
 
     fn setxattr(
-        &self, request: &Request, ino: INodeNo, name: &OsStr, value: &[u8], flags: i32,
-        _position: u32, reply: ReplyEmpty,
+        &self, request: &Request, ino: INodeNo, name: &OsStr, value: &[u8],
+        flags: fuser::XattrFlags, _position: u32, _kill_sgid: bool, reply: ReplyEmpty,
     ) {
         let ino = self.root.resolve(ino);
-        let Some(mode) = xattr_mode_in(flags) else { return reply.fail(Errno::INVAL) };
+        let Some(mode) = xattr_mode_in(flags.bits()) else { return reply.fail(Errno::INVAL) };
         let (name, value, process) = (name.as_bytes().to_vec(), value.to_vec(), process(request));
         self.run(Op::Setxattr, ino.0, request, reply, |fs| async move {
             fs.setxattr_by(Ino(ino.0), &name, &value, mode, process).await
@@ -453,14 +449,12 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     }
 
     fn lseek(
-        &self, request: &Request, ino: INodeNo, handle: FileHandle, offset: i64, whence: i32,
-        reply: fuser::ReplyLseek,
+        &self, request: &Request, ino: INodeNo, handle: FileHandle, offset: u64,
+        whence: fuser::Whence, reply: fuser::ReplyLseek,
     ) {
-        let Some(whence) = whence_in(whence) else { return reply.fail(Errno::INVAL) };
-        let Ok(offset) = u64::try_from(offset) else { return reply.fail(Errno::NXIO) };
         self.run(Op::Lseek, ino.0, request, reply, |fs| async move {
             fs.check_handle(Ino(ino.0), handle.0)?;
-            fs.seek(Ino(ino.0), offset, whence).await.map(Offset)
+            fs.seek(Ino(ino.0), offset, whence_in(whence)).await.map(Offset)
         });
     }
 
@@ -471,9 +465,9 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
 
     fn fallocate(
         &self, request: &Request, ino: INodeNo, handle: FileHandle, offset: u64, length: u64,
-        mode: i32, reply: ReplyEmpty,
+        mode: fuser::FallocateFlags, reply: ReplyEmpty,
     ) {
-        let Some(operation) = allocate_in(mode) else { return reply.fail(Errno::OPNOTSUPP) };
+        let Some(operation) = allocate_in(mode.bits()) else { return reply.fail(Errno::OPNOTSUPP) };
         let process = process(request);
         self.run(Op::Fallocate, ino.0, request, reply, |fs| async move {
             fs.check_handle(Ino(ino.0), handle.0)?;
@@ -484,18 +478,18 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
     fn copy_file_range(
         &self, request: &Request, source: INodeNo, source_handle: FileHandle, source_offset: u64,
         target: INodeNo, target_handle: FileHandle, target_offset: u64, length: u64,
-        _: fuser::CopyFileRangeFlags, reply: ReplyWrite,
+        _: fuser::CopyFileRangeFlags, reply: fuser::ReplyCopyFileRange,
     ) {
         let copy = CopyRange {
             source: (Ino(source.0), source_handle.0),
             source_offset,
             target: (Ino(target.0), target_handle.0),
             target_offset,
-            length: u32::try_from(length).unwrap_or(u32::MAX),
+            length: length.min(MAX_COPY_BYTES.into()) as u32,
             process: process(request),
         };
         self.run(Op::CopyRange, target.0, request, reply, |fs| async move {
-            fs.copy_range(copy).await.map(Written)
+            fs.copy_range(copy).await.map(Copied)
         });
     }
 

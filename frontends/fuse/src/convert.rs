@@ -4,7 +4,8 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use fuser::{
-    FileAttr, FileType, FopenFlags, INodeNo, LockOwner, Owner, Request, TimeOrNow, WriteFlags,
+    FileAttr, FileType, FopenFlags, INodeNo, LockOwner, LockType, Mode, Owner, Request, TimeOrNow,
+    WriteFlags,
 };
 use rustix::io::Errno;
 use world::Wall;
@@ -30,18 +31,16 @@ pub(crate) fn kind_out(kind: Kind) -> FileType {
     }
 }
 
-/// The file type in the `S_IFMT` bits of a mode.
-pub(crate) fn kind_in(mode: u32) -> Option<Kind> {
-    Some(match mode & 0o170_000 {
-        0 | 0o100_000 => Kind::File,
-        0o040_000 => Kind::Directory,
-        0o120_000 => Kind::Symlink,
-        0o010_000 => Kind::Pipe,
-        0o140_000 => Kind::Socket,
-        0o020_000 => Kind::CharDevice,
-        0o060_000 => Kind::BlockDevice,
-        _ => return None,
-    })
+pub(crate) const fn kind_in(kind: FileType) -> Kind {
+    match kind {
+        FileType::RegularFile => Kind::File,
+        FileType::Directory => Kind::Directory,
+        FileType::Symlink => Kind::Symlink,
+        FileType::NamedPipe => Kind::Pipe,
+        FileType::Socket => Kind::Socket,
+        FileType::CharDevice => Kind::CharDevice,
+        FileType::BlockDevice => Kind::BlockDevice,
+    }
 }
 
 pub(crate) fn time_out(wall: Wall) -> SystemTime {
@@ -127,9 +126,8 @@ pub(crate) const fn owner_in(owner: Owner) -> Caller {
     Caller { uid: owner.uid, gid: owner.gid }
 }
 
-pub(crate) fn new_node(owner: Owner, kind: Kind, mode: u32, umask: u32, rdev: u32) -> NewNode {
-    let (mode, umask) = ((mode & 0o7777) as u16, (umask & 0o777) as u16);
-    NewNode { kind, mode, umask, rdev, caller: owner_in(owner) }
+pub(crate) fn new_node(owner: Owner, kind: Kind, mode: Mode, umask: Mode, rdev: u32) -> NewNode {
+    NewNode { kind, mode: mode.bits(), umask: umask.bits() & 0o777, rdev, caller: owner_in(owner) }
 }
 
 /// The mode of fallocate(2); `None` if unsupported (collapsing and inserting ranges).
@@ -143,11 +141,10 @@ pub(crate) fn allocate_in(mode: i32) -> Option<Allocate> {
     }
 }
 
-pub(crate) fn whence_in(whence: i32) -> Option<Whence> {
+pub(crate) const fn whence_in(whence: fuser::Whence) -> Whence {
     match whence {
-        libc::SEEK_DATA => Some(Whence::Data),
-        libc::SEEK_HOLE => Some(Whence::Hole),
-        _ => None,
+        fuser::Whence::Data => Whence::Data,
+        fuser::Whence::Hole => Whence::Hole,
     }
 }
 
@@ -160,22 +157,29 @@ pub(crate) fn xattr_mode_in(flags: i32) -> Option<XattrMode> {
     }
 }
 
-/// Converts a lock request; `None` if its type is invalid.
-pub(crate) fn lock_in(
+pub(crate) const fn lock_in(
     owner: LockOwner,
     process: u32,
     (first, last): (u64, u64),
-    kind: i32,
-) -> Option<FileLock> {
+    kind: LockType,
+) -> FileLock {
     let kind = match kind {
-        libc::F_RDLCK => LockKind::Read,
-        libc::F_WRLCK => LockKind::Write,
-        libc::F_UNLCK => LockKind::Unlock,
-        _ => return None,
+        LockType::Read => LockKind::Read,
+        LockType::Write => LockKind::Write,
+        LockType::Unlock => LockKind::Unlock,
     };
-    Some(FileLock { owner: owner.0, process, first, last, kind })
+    FileLock { owner: owner.0, process, first, last, kind }
 }
 
+pub(crate) const fn lock_type_out(kind: LockKind) -> LockType {
+    match kind {
+        LockKind::Read => LockType::Read,
+        LockKind::Write => LockType::Write,
+        LockKind::Unlock => LockType::Unlock,
+    }
+}
+
+/// The number of `kind` in a request of the kernel.
 pub(crate) fn lock_kind_out(kind: LockKind) -> i32 {
     match kind {
         LockKind::Read => libc::F_RDLCK,
@@ -224,8 +228,8 @@ mod tests {
     use fuser::TimeOrNow;
     use world::Wall;
 
-    use super::{allocate_in, flags_in, kind_in, time_in, time_out};
-    use crate::types::{Allocate, Kind, OpenFlags, SetTime};
+    use super::{allocate_in, flags_in, time_in, time_out};
+    use crate::types::{Allocate, OpenFlags, SetTime};
 
     #[test]
     fn times_before_1970_round_trip() {
@@ -250,15 +254,12 @@ mod tests {
     }
 
     #[test]
-    fn decodes_open_flags_and_modes() {
+    fn decodes_open_flags() {
         let read = OpenFlags { read: true, ..OpenFlags::default() };
         assert_eq!(flags_in(0), read);
         assert_eq!(flags_in(1), OpenFlags { read: false, write: true, ..read });
         assert_eq!(flags_in(2 | libc::O_DIRECT), OpenFlags { write: true, direct: true, ..read });
         assert_eq!(flags_in(libc::O_APPEND), OpenFlags { append: true, ..read });
         assert_eq!(flags_in(libc::O_CREAT | libc::O_EXCL), OpenFlags { exclusive: true, ..read });
-        assert_eq!(kind_in(0o100_644), Some(Kind::File));
-        assert_eq!(kind_in(0o010_600), Some(Kind::Pipe));
-        assert_eq!(kind_in(0o170_000), None);
     }
 }

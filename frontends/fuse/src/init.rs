@@ -46,8 +46,6 @@ const WANTED: &[InitFlags] = &[
     InitFlags::FUSE_EXPORT_SUPPORT,
     // Only with `ExtraOptions::idmap`. It must follow FUSE_POSIX_ACL, on which fuser makes it depend.
     InitFlags::FUSE_ALLOW_IDMAP,
-    // FUSE_SETXATTR_EXT is left out: fuser would refuse every ACL change by an owner who is not
-    // in the file's group.
 ];
 
 /// Earlier releases requested this too. The kernel then asks for the attributes of only the first
@@ -84,6 +82,9 @@ impl Negotiated {
 
 pub(crate) fn negotiate(config: &mut KernelConfig, idmap: bool) -> Negotiated {
     let (minor, offered) = (config.kernel_abi().1, config.capabilities().bits());
+    // This capability changes the layout of SETXATTR. Without it, every release can continue the
+    // connection of every other.
+    config.remove_capabilities(InitFlags::FUSE_SETXATTR_EXT);
     let mut requested = 0;
     for &flag in WANTED.iter().filter(|flag| idmap || **flag != InitFlags::FUSE_ALLOW_IDMAP) {
         if config.add_capabilities(flag).is_ok() {

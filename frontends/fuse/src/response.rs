@@ -1,24 +1,20 @@
 //! The results of operations: how each is sent to the kernel, and how it is discarded when its
 //! request has already failed.
 
-use std::{
-    io::IoSlice,
-    sync::{Arc, mpsc::SyncSender},
-    time::Duration,
-};
+use std::{io::IoSlice, sync::mpsc::SyncSender, time::Duration};
 
 use bytes::Bytes;
 use fuser::{
-    FileHandle, FopenFlags, Generation, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
-    ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen,
-    ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, StatxAttr,
+    FileHandle, FopenFlags, Generation, ReplyAttr, ReplyCopyFileRange, ReplyCreate, ReplyData,
+    ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek,
+    ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, StatxAttr,
 };
 use world::Wall;
 
 use crate::{
     Errno, FileSystem,
-    convert::{attributes_out, errno, lock_kind_out, negative_attributes, opened_out, time_out},
-    readdir::{self, RawDevice},
+    convert::{attributes_out, errno, lock_type_out, negative_attributes, opened_out, time_out},
+    readdir,
     types::{Attributes, DirEntry, Entry, FileLock, Found, Ino, OpenFlags, Opened, Space},
 };
 
@@ -39,7 +35,7 @@ macro_rules! replies {
 
 replies!(ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty);
 replies!(ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyStatx);
-replies!(ReplyWrite, ReplyXattr);
+replies!(ReplyCopyFileRange, ReplyWrite, ReplyXattr);
 
 /// The result of a successful operation.
 pub(crate) trait Response: Sized + Send + 'static {
@@ -150,6 +146,19 @@ impl Response for Written {
     async fn discard(self, _: &impl FileSystem) {}
 }
 
+/// The number of bytes copied.
+pub(crate) struct Copied(pub(crate) u32);
+
+impl Response for Copied {
+    type Reply = ReplyCopyFileRange;
+
+    fn send(self, reply: ReplyCopyFileRange, _: &impl FileSystem) {
+        reply.copied(self.0.into());
+    }
+
+    async fn discard(self, _: &impl FileSystem) {}
+}
+
 pub(crate) struct OpenFile(pub(crate) Ino, pub(crate) Opened, pub(crate) OpenFlags);
 
 impl Response for OpenFile {
@@ -216,26 +225,18 @@ impl Response for Vec<DirEntry> {
 }
 
 /// A directory listing with attributes.
-pub(crate) struct Listing {
-    pub(crate) entries: Vec<DirEntry>,
-    pub(crate) raw: Arc<RawDevice>,
-    /// The ID of the READDIRPLUS request.
-    pub(crate) request: u64,
-}
+pub(crate) struct Listing(pub(crate) Vec<DirEntry>);
 
 impl Response for Listing {
     type Reply = ReplyDirectoryPlus;
 
     fn send(self, reply: ReplyDirectoryPlus, fs: &impl FileSystem) {
-        let forget = |ino| fs.forget(ino, 1);
-        readdir::reply_plus(reply, &self.entries, &self.raw, self.request, forget);
+        readdir::reply_plus(reply, &self.0, |ino| fs.forget(ino, 1));
     }
 
     async fn discard(self, fs: &impl FileSystem) {
-        for dirent in self.entries {
-            if dirent.entry.is_some() && !readdir::is_dots(&dirent.name) {
-                fs.forget(dirent.ino, 1);
-            }
+        for dirent in self.0.iter().filter(|dirent| readdir::holds_lookup(dirent)) {
+            fs.forget(dirent.ino, 1);
         }
     }
 }
@@ -244,7 +245,7 @@ impl Response for FileLock {
     type Reply = ReplyLock;
 
     fn send(self, reply: ReplyLock, _: &impl FileSystem) {
-        reply.locked(self.first, self.last, lock_kind_out(self.kind), self.process);
+        reply.locked(self.first, self.last, lock_type_out(self.kind), self.process);
     }
 
     async fn discard(self, _: &impl FileSystem) {}
@@ -285,7 +286,7 @@ impl Response for Offset {
     type Reply = ReplyLseek;
 
     fn send(self, reply: ReplyLseek, _: &impl FileSystem) {
-        reply.offset(i64::try_from(self.0).unwrap_or(i64::MAX));
+        reply.offset(self.0.min(i64::MAX.unsigned_abs()));
     }
 
     async fn discard(self, _: &impl FileSystem) {}

@@ -27,7 +27,6 @@ use crate::{
     notify::Notifier,
     own_mount::{FlagWatcher, OwnMount},
     process,
-    readdir::RawDevice,
     readers::Readers,
     reply_barrier::ReplyBarrier,
     root::Root,
@@ -121,7 +120,6 @@ pub fn limit_unanswered_writes(session: &Session, bytes: u64) {
 struct Parts {
     barrier: Arc<ReplyBarrier>,
     pending: Arc<PendingOperations>,
-    raw: Arc<RawDevice>,
     readers: Arc<Readers>,
     lock_waits: Arc<LockWaits>,
     negotiated: Arc<OnceLock<Negotiated>>,
@@ -142,7 +140,6 @@ impl Parts {
         let parts = Self {
             barrier: Arc::default(),
             pending: Arc::default(),
-            raw: Arc::default(),
             readers: Readers::new(world),
             lock_waits: Arc::default(),
             negotiated: Arc::default(),
@@ -165,7 +162,6 @@ impl Parts {
         let adapter = Adapter {
             fs,
             runner,
-            raw: parts.raw.clone(),
             root: parts.root,
             lock_waits: parts.lock_waits.clone(),
             negotiated: parts.negotiated.clone(),
@@ -234,7 +230,7 @@ impl Session {
         own: OwnMount,
     ) -> Result<Self, Error> {
         let (own, channel) = (Arc::new(own), session.as_fd().as_raw_fd());
-        let Parts { barrier, pending, raw, readers, root, .. } = &parts;
+        let Parts { barrier, pending, readers, root, .. } = &parts;
         let watcher = FlagWatcher::start(world, own.clone())
             .map_err(|error| Error::io("watching the mount table", error))?;
         let device = own.device();
@@ -248,7 +244,6 @@ impl Session {
         )
         .map_err(|error| Error::io("duplicating the FUSE descriptor", error))?;
         readers.set_device(duplicate(device)?);
-        raw.set(Some(duplicate(device)?));
         let (sender, ended) = watch::channel(None);
         let for_session = own.clone();
         world.tasks.thread(
@@ -381,7 +376,6 @@ impl Session {
         let timeout = deadline.since(self.world.clock.now());
         let ended = self.world.until(deadline, self.ended()).await;
         self.stop_notifications().await;
-        self.parts.raw.set(None);
         if ended.is_err() {
             return Err(self.timeout_error("the end of the FUSE session", timeout));
         }

@@ -99,14 +99,8 @@ pub(crate) struct Dispatcher {
 
 impl Dispatcher {
     pub(crate) fn new(objects: Objects, hosts: Hosts) -> Self {
-        let mut config = S3Config::default();
-        // The body was limited before `xml` rewrote it.
-        config.xml_max_body_size = usize::MAX;
-        let mut parser = S3ServiceBuilder::new(objects.clone());
-        parser.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
-        parser.set_host(hosts.clone());
-        parser.set_validation(BucketNames);
-        Self { objects, hosts, parser: parser.build() }
+        let parser = service_builder(&objects, &hosts).build();
+        Self { objects, hosts, parser }
     }
 
     /// Serves a request that has an [`crate::Identity`] in its extensions.
@@ -135,7 +129,7 @@ impl Dispatcher {
     }
 
     async fn run(&self, plan: Plan, mut request: S3Request<Body>) -> Result<HttpResponse> {
-        let Plan { operation, bucket, key, parameters } = plan;
+        let Plan { operation, bucket, key, mut parameters } = plan;
         if operation.name == "RenameObject" {
             self.objects.rename_object(request.map_input(|_| (bucket, key))).await?;
             return Ok(HttpResponse::new(Body::empty()));
@@ -145,11 +139,12 @@ impl Dispatcher {
             request.headers.insert(header::CONTENT_LENGTH, xml.len().into());
             request.input = xml.into();
         }
+        let overrides = take_overrides(&mut parameters);
         let response = self.parser.call(plain_form(request, &parameters)?).await;
         let mut response =
             response.map_err(|_| reply(Code::InternalError, "The reply cannot be written."))?;
-        if operation.name == "HeadObject" && response.status().is_success() {
-            override_headers(response.headers_mut(), &parameters);
+        if response.status().is_success() {
+            response.headers_mut().extend(overrides);
         }
         if let Some(failure) = response.extensions_mut().remove() {
             return Ok(response.map(|body| break_off_at(failure, body)));
@@ -200,6 +195,20 @@ async fn read_xml(request: &mut S3Request<Body>, operation: &Operation) -> Resul
     Ok(xml)
 }
 
+/// A service of `s3s` that leaves the limits on bodies, and the choice of the operation, to the gateway.
+pub(crate) fn service_builder(objects: &Objects, hosts: &Hosts) -> S3ServiceBuilder {
+    let mut config = S3Config::default();
+    config.xml_max_body_size = usize::MAX;
+    config.put_object_max_size = None;
+    config.custom_route_max_body_size = None;
+    config.operation_id_routing = false;
+    let mut builder = S3ServiceBuilder::new(objects.clone());
+    builder.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
+    builder.set_host(hosts.clone());
+    builder.set_validation(BucketNames);
+    builder
+}
+
 /// The request without its signature, and without the headers that `s3s` would wrongly refuse.
 fn plain_form(request: S3Request<Body>, parameters: &[(String, String)]) -> Result<Request<Body>> {
     let S3Request { input, method, uri, mut headers, mut extensions, trailing_headers, .. } =
@@ -242,15 +251,20 @@ pub(crate) fn copy_source(header: &HeaderValue) -> Result<dto::CopySource> {
     Ok(dto::CopySource::Bucket { bucket: bucket.into(), key: key.into(), version_id })
 }
 
-/// Applies parameters such as `response-content-type`, which `s3s` does only for a GET.
-fn override_headers(headers: &mut HeaderMap, parameters: &[(String, String)]) {
-    for (parameter, value) in parameters {
+/// Removes parameters such as `response-content-type`, and returns the headers that they set. `s3s`
+/// would set them only for a GET, and only in ASCII. It still refuses a value that no header can have.
+fn take_overrides(parameters: &mut Vec<(String, String)>) -> HeaderMap {
+    let mut overrides = HeaderMap::new();
+    parameters.retain(|(parameter, value)| {
         let name =
             STORED.into_iter().find(|name| parameter.strip_prefix("response-") == Some(name));
-        if let Some((name, value)) = name.zip(HeaderValue::from_bytes(value.as_bytes()).ok()) {
-            headers.insert(name, value);
-        }
-    }
+        let Some((name, value)) = name.zip(HeaderValue::from_bytes(value.as_bytes()).ok()) else {
+            return true;
+        };
+        overrides.insert(name, value);
+        false
+    });
+    overrides
 }
 
 /// Breaks the connection instead of sending an error after the status 200. The client then repeats

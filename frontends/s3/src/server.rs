@@ -18,7 +18,7 @@ mod stats;
 
 use std::{sync::Arc, time::Duration};
 
-use s3s::service::{S3Service, S3ServiceBuilder};
+use s3s::service::S3Service;
 use wire::Acceptor;
 use world::{Listener, Task, Time, World, internal::background, watch};
 
@@ -33,8 +33,8 @@ pub use self::{
     stats::Stats,
 };
 use crate::{
-    BucketNames, Objects,
-    requests::{Dispatcher, Hosts},
+    Objects,
+    requests::{Dispatcher, Hosts, service_builder},
 };
 
 /// The settings of a [`Server`].
@@ -119,11 +119,9 @@ impl Server {
         let authenticator = Authenticator::new(keys, options.outage_timeout);
         let (hosts, region) = (Hosts::new(&options.domains), objects.region().to_owned());
         // This service only checks signatures, and passes every request to the gate.
-        let mut service = S3ServiceBuilder::new(objects.clone());
+        let mut service = service_builder(&objects, &hosts);
         service.set_auth(authenticator.clone());
-        service.set_host(hosts.clone());
         service.set_route(Gate { authenticator, dispatcher: Dispatcher::new(objects, hosts) });
-        service.set_validation(BucketNames);
         let (slots, listener) = Slots::limit(listener, options.max_connections);
         let shared = Arc::new(Shared {
             world: world.clone(),

@@ -2,7 +2,7 @@
 
 use rand_xoshiro::{
     SplitMix64,
-    rand_core::{RngCore as _, SeedableRng as _},
+    rand_core::{Rng as _, SeedableRng as _},
 };
 
 pub(crate) struct Rng(SplitMix64);

@@ -16,7 +16,7 @@ use lockservice::{
 use parking_lot::Mutex;
 use rand_xoshiro::{
     SplitMix64,
-    rand_core::{RngCore as _, SeedableRng as _},
+    rand_core::{Rng as _, SeedableRng as _},
 };
 use wire::NodeId;
 use world::internal::testing::{DEADLINE, eventually, sleep, virtual_time};

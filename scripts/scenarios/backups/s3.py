@@ -30,7 +30,7 @@ def install(server: str | None) -> str:
         raise SystemExit("backups: cannot install rclone from conda-forge")
     if not MOTO.exists():
         subprocess.run(["python3", "-m", "venv", "--clear", MOTO.parents[1]], check=True)
-        packages = ["moto[s3]==5.2.7", "flask==3.1.3", "flask-cors==6.0.5"]
+        packages = ["moto[s3]==5.2.7", "flask==3.1.3", "flask-cors==6.1.0"]
         pip = [str(MOTO.with_name("pip")), "install", "--quiet", "--disable-pip-version-check"]
         subprocess.run([*pip, "--no-compile", *packages], check=True)
     return "moto"

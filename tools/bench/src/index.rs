@@ -28,7 +28,7 @@ use bytes::Bytes;
 use clap::Args;
 use rand_xoshiro::{
     Xoshiro256PlusPlus,
-    rand_core::{RngCore as _, SeedableRng as _},
+    rand_core::{Rng as _, SeedableRng as _},
 };
 use serde_json::{Value, json};
 use wire::{ClusterId, Identity, NodeId, Role};

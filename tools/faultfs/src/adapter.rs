@@ -13,9 +13,10 @@ use std::{
 };
 
 use fuser::{
-    BsdFileFlags, Errno, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo,
-    LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
-    ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
+    Errno, FallocateFlags, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo,
+    LockOwner, Mode, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
+    ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request,
+    SecurityContext, SetAttr, WriteFlags,
 };
 use parking_lot::Mutex;
 
@@ -154,26 +155,16 @@ impl fuser::Filesystem for Adapter {
         &self,
         request: &Request,
         ino: INodeNo,
-        mode: Option<u32>,
-        _uid: Option<u32>,
-        _gid: Option<u32>,
-        size: Option<u64>,
-        _atime: Option<TimeOrNow>,
-        _mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
+        SetAttr { mode, size, .. }: SetAttr,
         handle: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _flags: Option<BsdFileFlags>,
         _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
         if ino.0 != CONTROL_INO {
             let mut disk = self.0.lock();
             let resized = size.map_or(Ok(()), |size| disk.set_length(ino.0, size));
-            let changed =
-                resized.and_then(|()| mode.map_or(Ok(()), |mode| disk.chmod(ino.0, mode)));
+            let changed = resized
+                .and_then(|()| mode.map_or(Ok(()), |mode| disk.chmod(ino.0, mode.bits().into())));
             if let Err(error) = changed {
                 return reply.error(errno(&error));
             }
@@ -186,9 +177,10 @@ impl fuser::Filesystem for Adapter {
         _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        _: u32,
-        _: u32,
+        _: Mode,
+        _: Mode,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         entry(reply, self.0.lock().mkdir(parent.0, name));
@@ -236,16 +228,17 @@ impl fuser::Filesystem for Adapter {
         _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
-        _flags: i32,
+        mode: Mode,
+        umask: Mode,
+        _flags: OpenFlags,
         _kill_suid_gid: bool,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let mut disk = self.0.lock();
         let created_file = disk.create(parent.0, name).and_then(|(ino, _, handle)| {
-            disk.chmod(ino, mode & !umask & 0o7777)?;
+            disk.chmod(ino, (mode - umask).bits().into())?;
             disk.stat(ino).map(|(ino, metadata)| (ino, metadata, handle))
         });
         match created_file {
@@ -375,11 +368,11 @@ impl fuser::Filesystem for Adapter {
         _handle: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
         let mut disk = self.0.lock();
-        let result = match mode {
+        let result = match mode.bits() {
             // Preallocation is ignored: this disk does not model space.
             KEEP_SIZE => Ok(()),
             0 => disk.stat(ino.0).and_then(|(_, metadata)| {

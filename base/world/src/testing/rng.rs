@@ -3,7 +3,7 @@
 use parking_lot::Mutex;
 use rand_xoshiro::{
     SplitMix64,
-    rand_core::{RngCore as _, SeedableRng as _},
+    rand_core::{Rng as _, SeedableRng as _},
 };
 
 use crate::Rng;

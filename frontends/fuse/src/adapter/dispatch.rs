@@ -11,7 +11,7 @@ use crate::{
     convert::{caller, flags_in, lock_kind_out},
     current_call::Call,
     lock_waits::LockWait,
-    response::{Destroyed, Reply as _, Response},
+    response::{Destroyed, Response},
 };
 
 /// The system call that asked for an advisory lock.
@@ -87,11 +87,10 @@ impl<F: FileSystem> Adapter<F> {
         request: &Request,
         api: LockApi,
         (ino, handle): (INodeNo, FileHandle),
-        lock: Option<FileLock>,
+        lock: FileLock,
         sleep: bool,
         reply: ReplyEmpty,
     ) {
-        let Some(lock) = lock else { return reply.fail(Errno::INVAL) };
         let file = Ino(self.root.resolve(ino).0);
         let attempt = move |fs: Arc<F>, wait: Option<Interrupted>| async move {
             match api {

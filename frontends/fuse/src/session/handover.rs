@@ -164,7 +164,6 @@ impl Session {
         let null = rustix::fs::open("/dev/null", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty());
         self.redirect(null.map_err(|error| Error::io("opening /dev/null", error))?)?;
         self.own.set_served(false);
-        self.parts.raw.set(None);
         self.notifier.stop();
         Ok(())
     }

@@ -148,7 +148,7 @@ pub(crate) struct Reply<'a> {
 
 /// Most names are stored inline. An allocation for each would outlive the cached data around it, and
 /// leave gaps that are too small for a page.
-pub(crate) type Name = SmallVec<[u8; 40]>;
+pub(crate) type Name = SmallVec<u8, 40>;
 
 /// Some names of one directory.
 pub(crate) type Records = Vec<(Name, Record)>;

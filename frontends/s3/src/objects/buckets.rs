@@ -46,6 +46,7 @@ pub(super) async fn list_buckets(
             break;
         }
         buckets.push(dto::Bucket {
+            bucket_arn: None,
             bucket_region: Some(objects.options.region.clone()),
             creation_date: Some(timestamp(fs.statx(directory.ino()).await?.btime)),
             name: Some(name),
@@ -67,7 +68,10 @@ pub(super) async fn create_bucket(
     let name = &request.input.bucket;
     retry(|| try_create(&context, name)).await?;
     context.fs.sync_metadata().await?;
-    Ok(S3Response::new(dto::CreateBucketOutput { location: Some(format!("/{name}")) }))
+    // `s3s` writes only ASCII, but an existing directory can have any name.
+    let location = http::HeaderValue::from_bytes(format!("/{name}").as_bytes());
+    let headers = location.into_iter().map(|value| (http::header::LOCATION, value)).collect();
+    Ok(S3Response::with_headers(dto::CreateBucketOutput::default(), headers))
 }
 
 /// Succeeds if the user can already write in the bucket: many tools create it before each upload.

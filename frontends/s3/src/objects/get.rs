@@ -137,20 +137,7 @@ pub(super) async fn get_object(
         Ok((selection, body))
     })
     .await?;
-    let Selection { object, content_range, mut headers, .. } = selection;
-    // `s3s` adds the headers that the query overrides.
-    for (name, is_overridden) in [
-        ("cache-control", input.response_cache_control.is_some()),
-        ("content-disposition", input.response_content_disposition.is_some()),
-        ("content-encoding", input.response_content_encoding.is_some()),
-        ("content-language", input.response_content_language.is_some()),
-        ("content-type", input.response_content_type.is_some()),
-        ("expires", input.response_expires.is_some()),
-    ] {
-        if is_overridden {
-            headers.remove(name);
-        }
-    }
+    let Selection { object, content_range, headers, .. } = selection;
     let output = dto::GetObjectOutput {
         body: Some(body),
         content_range,

@@ -148,7 +148,7 @@ impl Gateway {
         let (method, path) = line.split_once(' ').unwrap();
         let mut request = http::Request::builder().method(method).uri(path);
         for (name, value) in headers {
-            request = request.header(*name, *value);
+            request = request.header(*name, value.as_bytes());
         }
         let mut request = request.body(body).unwrap();
         if let Some(identity) = &self.identity {

@@ -21,11 +21,13 @@ pub(crate) fn simplify(body: &[u8], elements: &str) -> Result<String> {
     let mut reader =
         Reader::from_str(str::from_utf8(body).map_err(|_| malformed("it is not UTF-8"))?);
     reader.config_mut().expand_empty_elements = true;
-    let known = |name: &[u8]| {
-        let found = elements.split_whitespace().find(|it| it.as_bytes() == name);
+    let known = |name: &str| {
+        let found = elements.split_whitespace().find(|it| *it == name);
         found.ok_or_else(|| match name {
-            b"Tags" => reply(Code::NotImplemented, "The gateway does not support tags."),
-            _ => malformed(format_args!("the element {} is unknown", name.escape_ascii())),
+            "Tags" => reply(Code::NotImplemented, "The gateway does not support tags."),
+            _ => {
+                malformed(format_args!("the element {} is unknown", name.as_bytes().escape_ascii()))
+            }
         })
     };
     let mut output = String::new();
@@ -33,13 +35,13 @@ pub(crate) fn simplify(body: &[u8], elements: &str) -> Result<String> {
         let piece = match reader.read_event().map_err(malformed)? {
             Event::Start(start) => format!("<{}>", known(start.name().as_ref())?),
             Event::End(end) => format!("</{}>", known(end.name().as_ref())?),
-            Event::Text(text) => escape(text.decode().map_err(malformed)?).into_owned(),
-            Event::CData(text) => escape(text.decode().map_err(malformed)?).into_owned(),
+            Event::Text(text) => escape(text.into_inner()).into_owned(),
+            Event::CData(text) => escape(text.into_inner()).into_owned(),
             Event::GeneralRef(reference) => {
                 match reference.resolve_char_ref().map_err(malformed)? {
                     Some(character) => escape(character.to_string()).into_owned(),
                     None => {
-                        let text = resolve_xml_entity(&reference.decode().map_err(malformed)?);
+                        let text = resolve_xml_entity(&reference);
                         escape(text.ok_or_else(|| malformed("it has an unknown entity"))?)
                             .into_owned()
                     }
@@ -47,7 +49,7 @@ pub(crate) fn simplify(body: &[u8], elements: &str) -> Result<String> {
             }
             Event::Decl(declaration) => {
                 match declaration.encoding().transpose().map_err(malformed)? {
-                    Some(name) if !name.eq_ignore_ascii_case(b"utf-8") && !body.is_ascii() => {
+                    Some(name) if !name.eq_ignore_ascii_case("utf-8") && !body.is_ascii() => {
                         return Err(malformed("it is not UTF-8"));
                     }
                     _ => continue,

@@ -24,7 +24,7 @@ use lockservice::{Clerk, Holder, Locks, Mode, Span, testing::LocalLocks};
 use parking_lot::Mutex;
 use rand_xoshiro::{
     SplitMix64,
-    rand_core::{RngCore as _, SeedableRng as _},
+    rand_core::{Rng as _, SeedableRng as _},
 };
 use tokio::sync::{Semaphore, watch};
 use world::{

@@ -8,7 +8,7 @@ use mapreduce::{
 };
 use rand_xoshiro::{
     SplitMix64,
-    rand_core::{RngCore as _, SeedableRng as _},
+    rand_core::{Rng as _, SeedableRng as _},
 };
 use world::{
     World,

@@ -13,7 +13,7 @@ use std::{
 use anyhow::{Result, ensure};
 use rand_xoshiro::{
     SplitMix64,
-    rand_core::{RngCore as _, SeedableRng as _},
+    rand_core::{Rng as _, SeedableRng as _},
 };
 use rustix::fs::{Advice, fadvise};
 

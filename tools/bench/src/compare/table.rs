@@ -115,7 +115,7 @@ fn layout(lines: &[Vec<String>], format: Format) -> String {
         return text.join("\n");
     }
     let mut table = Table::new();
-    table.load_preset(presets::NOTHING).set_header(&lines[0]).add_rows(&lines[1..]);
+    table.load_style(presets::NOTHING).set_header(&lines[0]).add_rows(&lines[1..]);
     for column in table.column_iter_mut().skip(1) {
         column.set_cell_alignment(CellAlignment::Right);
     }

@@ -13,7 +13,7 @@ use blockstore::{Durability, Offset, VirtualDisk, client::Client};
 use bytes::Bytes;
 use rand_xoshiro::{
     SplitMix64,
-    rand_core::{RngCore as _, SeedableRng as _},
+    rand_core::{Rng as _, SeedableRng as _},
 };
 
 use super::{MIB, PAGE, Results, cluster::Connector, put, round2};

@@ -7,7 +7,7 @@ use fs::{
 use lockservice::Locks as _;
 use rand_xoshiro::{
     SplitMix64,
-    rand_core::{RngCore as _, SeedableRng as _},
+    rand_core::{Rng as _, SeedableRng as _},
 };
 use world::internal::testing::virtual_time;
 

@@ -103,3 +103,33 @@ async fn headers_that_http_allows_are_accepted() {
     volume.mkdir("/\u{1b}").await;
     assert_eq!(s3.get("/").await.all("Name"), ["data"]);
 }
+
+#[virtual_time]
+#[test]
+async fn bucket_with_any_name_can_be_created_again() {
+    let (volume, s3) = Volume::new().await;
+    volume.mkdir("/caf\u{e9}").await;
+    let reply = s3.send("PUT /caf%C3%A9", &[], "").await.ok();
+    assert_eq!(reply.headers["location"], "/caf\u{e9}");
+}
+
+#[virtual_time]
+#[test]
+async fn query_overrides_a_header_with_any_text() {
+    let (_volume, s3) = Volume::new().await;
+    let names = [
+        "cache-control",
+        "content-disposition",
+        "content-encoding",
+        "content-language",
+        "content-type",
+    ];
+    s3.send("PUT /data/x", &names.map(|name| (name, "stored")), "").await.ok();
+    for (method, name) in ["GET", "HEAD"].into_iter().flat_map(|it| names.map(|name| (it, name))) {
+        let reply =
+            s3.send(&format!("{method} /data/x?response-{name}=%C3%A9"), &[], "").await.ok();
+        let values: Vec<_> = reply.headers.get_all(name).iter().collect();
+        assert_eq!(values, ["\u{e9}"], "{method} {name}");
+    }
+    assert_eq!(s3.get("/data/x?response-content-type=a%0D%0Ab").await.status, 400);
+}
