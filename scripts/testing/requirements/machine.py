@@ -77,6 +77,12 @@ def python_3_11() -> str | None:
     return "python3 is older than 3.11: put a newer one first in PATH" if is_older else None
 
 
+def node_26() -> str | None:
+    found = re.match(r"v(\d+)", run("node --version").stdout)
+    is_recent = found is not None and int(found[1]) >= 26
+    return None if is_recent else "Node.js 26 is missing: install it from https://nodejs.org"
+
+
 def reach(name: str, url: str) -> str | None:
     try:
         urllib.request.urlopen(url, timeout=REGISTRY_TIMEOUT_SECONDS).close()

@@ -14,6 +14,7 @@ from machine import (
     linux,
     loop_devices,
     namespaces,
+    node_26,
     pypi,
     python_3_11,
     root,
@@ -71,7 +72,7 @@ MOUNTED = cluster("acl attr curl e2fsprogs git libnbd-bin openssl qemu-utils rsy
 
 # The first pattern that matches a step applies.
 STEPS = {
-    "lint": Needs((git, python_3_11), "shellcheck python3-venv node-typescript", LINTERS),
+    "lint": Needs((git, python_3_11, node_26), "shellcheck python3-venv", LINTERS),
     "tidy": Needs((git,)),
     "api": Needs((python_3_11,)),
     "docs": Needs((python_3_11,)),
