@@ -1,7 +1,7 @@
 //! Compares job output with other Hadoop Streaming implementations, which `scripts/job-oracles`
 //! installs. Outside CI, a test is skipped if its oracle is missing.
 
-use std::{path::PathBuf, process::Command};
+use std::process::Command;
 
 use super::harness::{Sandbox, sorted};
 
@@ -9,13 +9,12 @@ use super::harness::{Sandbox, sorted};
 #[expect(clippy::print_stderr, reason = "a skipped comparison must be visible")]
 fn oracle(name: &str) -> Option<Command> {
     let here = std::env::current_exe().unwrap();
-    // The test binary is in `PROFILE/deps` under the target directory.
-    let target = here.ancestors().nth(3).map(PathBuf::from).unwrap_or_default();
-    let program = target.join("oracles/jobs/bin").join(name);
-    if program.exists() {
+    // The test binary is somewhere below the target directory.
+    let mut places = here.ancestors().map(|it| it.join("oracles/jobs/bin").join(name));
+    if let Some(program) = places.find(|program| program.exists()) {
         return Some(Command::new(program));
     }
-    let missing = format!("{} is missing; install it with scripts/job-oracles", program.display());
+    let missing = format!("{name} is missing; install it with scripts/job-oracles");
     assert!(std::env::var_os("CI").is_none(), "{missing}");
     eprintln!("skipped: {missing}");
     None
