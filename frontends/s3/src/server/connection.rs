@@ -153,9 +153,7 @@ async fn call(
             error_details::add(&mut response, "Condition", it);
         }
         (StatusCode::FORBIDDEN, _) if exchange.key().is_none() => {
-            let hint = "The signature is wrong. Check the secret key, and that no proxy changes the \
-                        Host header.";
-            error_details::add(&mut response, "Message", hint);
+            error_details::explain_wrong_signature(&mut response);
         }
         _ => {}
     }
