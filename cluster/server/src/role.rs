@@ -17,3 +17,4 @@ mod publisher;
 mod quota_reader;
 mod quota_watch;
 pub(crate) mod rollback;
+mod slow_link;

@@ -24,14 +24,17 @@ use runtime::{endpoint::Endpoint, reporting::VERSION};
 use wire::{Identity, NodeId, Role, ServerHandle};
 use world::{
     File, World,
-    internal::notes::{Inbox, Topic},
+    internal::{
+        background::Owned,
+        notes::{Inbox, Topic},
+    },
 };
 
 use crate::{
     admin::raft_groups::{MAP, group_of},
     role::{
         coordinator_disk::DiskWatch, coordinator_peers, coordinator_report::CoordinatorReporter,
-        publisher::Publisher,
+        publisher::Publisher, slow_link,
     },
 };
 
@@ -50,6 +53,7 @@ pub(crate) struct Coordinator {
     locks: Vec<Arc<Server>>,
     map: Arc<MapServer>,
     publisher: Publisher,
+    slow_link_watch: Owned,
     serving: ServerHandle,
     /// Follows the membership of all coordinators.
     pub(crate) follower: Arc<Follower>,
@@ -133,6 +137,7 @@ impl Coordinator {
             locks[0].clone(),
             quotas,
         );
+        let slow_link_watch = slow_link::watch(world, &map_host, lock_hosts.clone());
         Ok(Self {
             world: world.clone(),
             node: config.node,
@@ -140,6 +145,7 @@ impl Coordinator {
             lock_hosts,
             map_host,
             publisher,
+            slow_link_watch,
             locks,
             map,
             serving,
@@ -187,6 +193,7 @@ impl Coordinator {
     /// disconnected, because with a short lease an election would use up most of a mount's
     /// remaining lease time.
     pub(crate) async fn stop(self) {
+        drop(self.slow_link_watch);
         self.publisher.stop(&self.world).await;
         let deadline = self.world.clock.now() + LEADER_TRANSFER_TIMEOUT;
         let locks = self.lock_hosts.iter().map(|host| host.step_down(deadline).boxed());
