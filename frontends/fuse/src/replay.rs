@@ -67,3 +67,42 @@ impl Replay {
         self.0.send(&request).map(drop)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::{SyncSender, sync_channel};
+
+    use fuser::{InitFlags, KernelConfig, Request, Session, SessionACL};
+
+    use super::*;
+    use crate::init::{Negotiated, negotiate};
+
+    struct Negotiator(SyncSender<Negotiated>);
+
+    impl fuser::Filesystem for Negotiator {
+        fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
+            self.0.send(negotiate(config, true)).map_err(io::Error::other)
+        }
+    }
+
+    /// A daemon that continues a connection would assume such a capability, even if the kernel does not.
+    #[test]
+    fn fuser_adds_only_the_capabilities_that_every_release_has() {
+        let (replay, socket) = Replay::new(45, InitFlags::all().bits()).unwrap();
+        let (sender, outcome) = sync_channel(1);
+        let config = fuser::Config::default();
+        let _session =
+            Session::from_fd(Negotiator(sender), socket, SessionACL::All, config).unwrap();
+        let mut reply = [0; 256];
+        replay.0.recv(&mut reply).unwrap();
+        let word = |at: usize| u64::from(u32::from_ne_bytes(*reply[at..].first_chunk().unwrap()));
+        // The two halves of the capabilities in `fuse_init_out`, which follows a header of 16 bytes.
+        let enabled = word(28) | word(48) << 32;
+        let added = InitFlags::from_bits_retain(enabled & !outcome.recv().unwrap().requested);
+        let expected = InitFlags::FUSE_ASYNC_READ
+            | InitFlags::FUSE_BIG_WRITES
+            | InitFlags::FUSE_MAX_PAGES
+            | InitFlags::FUSE_INIT_EXT;
+        assert_eq!(added, expected);
+    }
+}
