@@ -137,7 +137,7 @@ impl Enrollment {
         &self,
         request: proto::RenewRequest,
     ) -> Result<proto::RenewReply, Error> {
-        let issuer = self.issuer_with(&request.ca).await?;
+        let issuer = self.issuer_for_renewal(&request.ca).await?;
         let old = self.verify_for_renewal(&issuer, &request.certificate).await?;
         let signing_request = SigningRequest::from_pem(&request.signing_request)?;
         let node = old.principal.node;

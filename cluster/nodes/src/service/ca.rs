@@ -49,11 +49,18 @@ impl Enrollment {
 
     /// Like [`Enrollment::issuer`], for the CA with `fingerprint` unless that is empty.
     pub(super) async fn issuer_with(&self, fingerprint: &str) -> Result<Issuer, Error> {
+        require_ca(self.issuer().await?, fingerprint)
+    }
+
+    /// Like [`Enrollment::issuer_with`], but `known` may also be the previous CA. Such a caller has
+    /// missed the replacement, and learns of it with its new certificate.
+    pub(super) async fn issuer_for_renewal(&self, known: &str) -> Result<Issuer, Error> {
         let issuer = self.issuer().await?;
-        if fingerprint.is_empty() || fingerprint == issuer.authority.fingerprint().to_string() {
+        let previous = issuer.record.as_ref().and_then(|it| pki::ca_fingerprint(&it.previous).ok());
+        if previous.is_some_and(|previous| previous.to_string() == known) {
             return Ok(issuer);
         }
-        Err(not_switched())
+        require_ca(issuer, known)
     }
 
     /// Verifies a certificate that is to be renewed. One from the retired CA may be forged, so it
@@ -178,6 +185,13 @@ impl Enrollment {
         *self.ca.record.lock() = stored;
         Ok(())
     }
+}
+
+fn require_ca(issuer: Issuer, fingerprint: &str) -> Result<Issuer, Error> {
+    if fingerprint.is_empty() || fingerprint == issuer.authority.fingerprint().to_string() {
+        return Ok(issuer);
+    }
+    Err(not_switched())
 }
 
 fn not_switched() -> Error {

@@ -191,3 +191,56 @@ async fn certificate_from_the_future_is_renewed() {
         .eventually(async || cluster.catalog.nodes().await.unwrap().iter().all(is_corrected))
         .await;
 }
+
+/// A renewal holds the directory's lock, so no poll can store the new record until it has ended.
+#[virtual_time]
+#[test]
+async fn renewal_needs_no_poll_after_a_missed_replacement() {
+    let cluster = Fixture::start().await;
+    let (clock, coordinator) = (&cluster.world.clock, cluster.open("coordinator"));
+    let admin = cluster.node(3, Grant::Admin, clock.wall(), true).await;
+    let early = cluster.node(4, Grant::Mount, clock.wall(), true).await;
+    let late = cluster.node(5, Grant::Mount, clock.wall(), true).await;
+    // In the first round the nodes have no record, and later that of the replacement before.
+    for _ in 0..3 {
+        let new = Authority::create(CLUSTER, clock.wall()).unwrap();
+        let renew = async |node: &Node| {
+            node.agent.renew(true, clock.now() + DEADLINE).await.unwrap();
+            assert!(node.is_issued_by(&new) && cluster.accepts(node).await);
+        };
+        cluster.replace_ca(&admin, &new).await.unwrap();
+        cluster
+            .eventually(async || {
+                coordinator.refresh().await;
+                coordinator.is_issued_by(&new)
+            })
+            .await;
+        admin.refresh().await;
+        renew(&early).await;
+
+        assert_eq!(cluster.catalog.finish_ca_replacement(true).await.unwrap(), []);
+        cluster
+            .eventually(async || {
+                coordinator.refresh().await;
+                coordinator.dir.ca().unwrap() == new.certificate_pem()
+            })
+            .await;
+        renew(&late).await;
+        for node in [&admin, &early, &late] {
+            node.refresh().await;
+        }
+    }
+}
+
+#[virtual_time]
+#[test]
+async fn coordinator_that_has_not_switched_leaves_a_renewal_to_another() {
+    let cluster = Fixture::start().await;
+    let clock = &cluster.world.clock;
+    let admin = cluster.node(3, Grant::Admin, clock.wall(), true).await;
+    let new = Authority::create(CLUSTER, clock.wall()).unwrap();
+    cluster.replace_ca(&admin, &new).await.unwrap();
+    admin.dir.store_ca_record(&cluster.catalog.ca_record().await.unwrap().unwrap()).unwrap();
+    let error = admin.agent.renew(true, clock.now() + DEADLINE).await.unwrap_err();
+    assert!(error.to_string().contains("has not switched"), "{error}");
+}
