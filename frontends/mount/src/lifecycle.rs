@@ -103,12 +103,12 @@ pub(crate) fn new_mounted_fs(
     let monitor = Arc::new(Monitor::new(extra.log_slower_than));
     let kernel = Arc::new(Kernel {
         notifier: OnceLock::new(),
-        connection: Arc::default(),
+        connection: OnceLock::new(),
         direct_read: extra.direct_read,
         invalidate_timeout: options.answer_within.saturating_add(INVALIDATE_MARGIN),
     });
-    let sessions =
-        Arc::new(Sessions::new(world, &current, lookups.clone(), &monitor, &kernel.connection));
+    let requests = Arc::downgrade(&kernel);
+    let sessions = Arc::new(Sessions::new(world, &current, lookups.clone(), &monitor, requests));
     let stale = Arc::new(StaleRetries::new(world, &sessions));
     let pages = Arc::new(PageCache::new(world, &sessions, &lookups, &kernel));
     let root = extra.root.map_or(fs::InodeNo::ROOT, ino_in);

@@ -6,12 +6,13 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, OnceLock},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
+use async_trait::async_trait;
 use fuse::{
-    Ino, Operation,
+    Ino, Operation, Process,
     internal::{Call, FileUsers, current_call},
 };
 use parking_lot::Mutex;
@@ -30,10 +31,20 @@ struct LostLock {
     mappable: Arc<BTreeSet<Ino>>,
 }
 
+/// The kernel's side of the mount.
+#[async_trait]
+pub(crate) trait RequestSource: Send + Sync {
+    /// The number of the FUSE connection, once the file system is mounted.
+    fn connection(&self) -> Option<u32>;
+
+    /// Waits until the mount has started every request that the kernel has queued by now.
+    async fn wait_for_queued_requests(&self);
+}
+
 /// The lost locks of a mount whose descriptors are still open.
 pub(crate) struct LostLocks {
     world: World,
-    connection: Arc<OnceLock<u32>>,
+    kernel: Weak<dyn RequestSource>,
     by_handle: Mutex<BTreeMap<u64, LostLock>>,
 }
 
@@ -49,9 +60,8 @@ pub(crate) fn is_serving_change() -> bool {
 }
 
 impl LostLocks {
-    pub(crate) fn new(world: &World, connection: &Arc<OnceLock<u32>>) -> Self {
-        let (world, connection) = (world.clone(), Arc::clone(connection));
-        Self { world, connection, by_handle: Mutex::default() }
+    pub(crate) fn new(world: &World, kernel: Weak<dyn RequestSource>) -> Self {
+        Self { world: world.clone(), kernel, by_handle: Mutex::default() }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -74,11 +84,29 @@ impl LostLocks {
     /// Whether the caller of the running request may be a holder.
     pub(crate) async fn bars_caller(&self) -> bool {
         let Some(Call { process, .. }) = current_call() else { return false };
-        let locked =
-            || self.by_handle.lock().values().filter_map(|lock| lock.file).collect::<BTreeSet<_>>();
-        let is_holder = self.search(locked(), move |users| users.includes(process)).await;
-        // The kernel may have reported the holder's close only during the search.
-        is_holder.unwrap_or_else(|| !locked().is_empty())
+        self.may_be_holder(process).await
+    }
+
+    async fn may_be_holder(&self, process: Process) -> bool {
+        loop {
+            let locked = self.locked_files();
+            let search = self.search(locked.clone(), move |users| users.includes(process));
+            if let Some(is_holder) = search.await {
+                return is_holder;
+            }
+            // A file without a visible opener may simply be closed. `close` does not wait for its
+            // RELEASE, so the next call of the same program can overtake that request.
+            let Some(kernel) = self.kernel.upgrade() else { return true };
+            let deadline = self.world.clock.now() + SEARCH_TIMEOUT;
+            let _ = self.world.until(deadline, kernel.wait_for_queued_requests()).await;
+            if self.locked_files() == locked {
+                return true;
+            }
+        }
+    }
+
+    fn locked_files(&self) -> BTreeSet<Ino> {
+        self.by_handle.lock().values().filter_map(|lock| lock.file).collect()
     }
 
     pub(crate) fn bars_mapped_write(&self, ino: Ino) -> bool {
@@ -106,7 +134,7 @@ impl LostLocks {
         if files.is_empty() {
             return Some(T::default());
         }
-        let users = FileUsers { connection: *self.connection.get()?, files };
+        let users = FileUsers { connection: self.kernel.upgrade()?.connection()?, files };
         let deadline = self.world.clock.now() + SEARCH_TIMEOUT;
         self.world.until(deadline, self.world.blocking(move || search(&users))).await.ok()?
     }
@@ -124,6 +152,56 @@ impl LostLocks {
     pub(crate) fn restore(&self, locks: &[SavedLostLock]) {
         for SavedLostLock { handle, ino, mappable } in locks {
             self.add(&[(*handle, Ino(*ino))].into(), mappable.iter().copied().map(Ino).collect());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use world::internal::testing::{sleep, test_world, virtual_time};
+
+    use super::*;
+
+    /// A kernel for which no search has a result.
+    struct Queue {
+        locks: LostLocks,
+        /// The handles whose RELEASE is queued.
+        releases: Vec<u64>,
+        /// How long the mount takes to reach them.
+        delay: Duration,
+    }
+
+    #[async_trait]
+    impl RequestSource for Queue {
+        fn connection(&self) -> Option<u32> {
+            None
+        }
+
+        async fn wait_for_queued_requests(&self) {
+            sleep(self.delay).await;
+            for handle in &self.releases {
+                self.locks.close(*handle);
+            }
+        }
+    }
+
+    #[virtual_time]
+    #[test]
+    async fn closed_lock_bars_no_caller_although_its_release_is_queued() {
+        let [short, long] = [SEARCH_TIMEOUT / 2, SEARCH_TIMEOUT * 2];
+        for (releases, delay, is_barred) in [
+            (vec![], short, true),
+            (vec![1], short, true),
+            (vec![1, 2], short, false),
+            (vec![1, 2], long, true),
+        ] {
+            let queue = Arc::new_cyclic(|queue: &Weak<Queue>| {
+                let locks = LostLocks::new(&test_world(), queue.clone());
+                Queue { locks, releases, delay }
+            });
+            queue.locks.add(&[(1, Ino(11)), (2, Ino(12))].into(), BTreeSet::new());
+            let found = queue.locks.may_be_holder(Process::UNKNOWN).await;
+            assert_eq!(found, is_barred, "{:?} after {delay:?}", queue.releases);
         }
     }
 }

@@ -7,7 +7,7 @@ mod replace;
 
 use std::{
     pin::pin,
-    sync::{Arc, OnceLock},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
@@ -26,7 +26,7 @@ use crate::{
     convert::{error_out, ino_in},
     descriptors::{Descriptors, OpenFile},
     held_writes::HeldWrites,
-    lost_locks::{self, LostLocks},
+    lost_locks::{self, LostLocks, RequestSource},
     monitoring::Monitor,
 };
 
@@ -80,7 +80,7 @@ impl Sessions {
         fs: &Arc<RwLock<Arc<Fs>>>,
         known: Arc<dyn KnownFiles>,
         monitor: &Arc<Monitor>,
-        connection: &Arc<OnceLock<u32>>,
+        kernel: Weak<dyn RequestSource>,
     ) -> Self {
         Self {
             world: world.clone(),
@@ -88,7 +88,7 @@ impl Sessions {
             known,
             monitor: Arc::clone(monitor),
             descriptors: Descriptors::default(),
-            lost_locks: LostLocks::new(world, connection),
+            lost_locks: LostLocks::new(world, kernel),
             held_writes: Arc::default(),
             holds_mapped_writes: watch::Sender::default(),
             lost_since: Mutex::default(),

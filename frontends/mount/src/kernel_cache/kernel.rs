@@ -17,7 +17,7 @@ use fuse::{
 use tokio::sync::{oneshot, watch};
 use world::{Time, Wall};
 
-use crate::bug::InternalBug;
+use crate::{bug::InternalBug, lost_locks::RequestSource};
 
 pub(crate) type Notifier = Arc<dyn Connection>;
 
@@ -26,7 +26,7 @@ pub(crate) struct Kernel {
     /// Set once revocations reach the kernel. Before that, the kernel may cache nothing.
     pub(crate) notifier: OnceLock<Notifier>,
     /// The number of the connection.
-    pub(crate) connection: Arc<OnceLock<u32>>,
+    pub(crate) connection: OnceLock<u32>,
     /// The timeout of one invalidation.
     pub(crate) invalidate_timeout: Duration,
     /// See [`fuse::ExtraOptions::direct_read`].
@@ -45,6 +45,19 @@ impl Kernel {
             Abilities { shows_all_callers: true, .. } => ReadPath::Cached,
             Abilities { maps_direct_files: true, .. } => ReadPath::DirectIfHidden,
             _ => ReadPath::CachedEvenIfHidden,
+        }
+    }
+}
+
+#[async_trait]
+impl RequestSource for Kernel {
+    fn connection(&self) -> Option<u32> {
+        self.connection.get().copied()
+    }
+
+    async fn wait_for_queued_requests(&self) {
+        if let Some(notifier) = self.notifier.get() {
+            notifier.wait_for_queued_requests().await;
         }
     }
 }
