@@ -30,6 +30,7 @@ mod holes;
 mod loans;
 mod many_mounts;
 mod mapped_loans;
+mod mapped_writes;
 mod operations;
 mod orphans;
 mod posix;

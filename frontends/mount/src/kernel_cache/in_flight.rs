@@ -275,7 +275,22 @@ mod tests {
         assert_eq!(write.finish(), Some((0, 4096)));
         let fresh = in_flight.begin(Time(6), Ino(7), 0, 10, IoKind::Write);
         assert_eq!(fresh.finish(), None);
-        let _throttled = in_flight.begin(Time(6), Ino(7), 0, 10, IoKind::MappedWrite);
-        assert!(!in_flight.defer_older_than(Ino(7), Time(99)));
+    }
+
+    /// A small write can wait for the lock like any other, although no revocation pauses it.
+    #[test]
+    fn only_requests_that_can_wait_for_the_lock_defer_a_stuck_invalidation() {
+        for (kind, can_wait, invalidates_later) in [
+            (IoKind::Read, true, false),
+            (IoKind::Write, true, true),
+            (IoKind::SmallWrite, true, true),
+            (IoKind::MappedWrite, false, false),
+        ] {
+            let in_flight = Arc::new(InFlightIo::new(4096));
+            let request = in_flight.begin(Time::ZERO, Ino(7), 5000, 10, kind);
+            assert_eq!(in_flight.blocking(Ino(7)).len(), usize::from(can_wait), "{kind:?}");
+            assert_eq!(in_flight.defer_older_than(Ino(7), Time(1)), can_wait, "{kind:?}");
+            assert_eq!(request.finish(), invalidates_later.then_some((4096, 8192)), "{kind:?}");
+        }
     }
 }

@@ -56,6 +56,8 @@ pub(super) struct Cache {
     /// Milliseconds between a measurement of the size and its result.
     pub(super) stall_after_measuring: u64,
     pub(super) hides_callers: bool,
+    /// Whether requests wait in the kernel's queue behind a backlog of writes.
+    pub(super) delays_requests: bool,
     /// Whether the daemon cannot open the file itself.
     pub(super) is_unreachable: bool,
     /// The next measurements of the size that wait for a lock.

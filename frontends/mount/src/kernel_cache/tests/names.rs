@@ -9,10 +9,13 @@ use world::{
 };
 
 use super::{Machines, NAME, OWNER, after, model::Stalls, pause};
-use crate::kernel_cache::{
-    kernel::Connection as _,
-    names::{Names, Reply, SHORT_LIFETIME, Target},
-    timing::REPLY_DELAY,
+use crate::{
+    convert::ino_out,
+    kernel_cache::{
+        kernel::Connection as _,
+        names::{Names, Reply, SHORT_LIFETIME, Target},
+        timing::REPLY_DELAY,
+    },
 };
 
 const NEW_OWNER: u32 = 8;
@@ -235,6 +238,50 @@ async fn hidden_old_owner_wins_no_race() {
         it.kernel.stat(Stalls::default()).await;
         assert_eq!(it.other.getattr(it.file).await.unwrap().attributes, before, "{number}");
         assert_eq!(it.kernel.fchmod(new, Stalls::default()).await, Ok(()), "{number}");
+    }
+}
+
+/// The kernel checked the old owner, and learned the new one while the request was in its queue.
+#[virtual_time]
+#[test]
+async fn delayed_request_of_a_hidden_old_owner_changes_nothing() {
+    let it = after_chown().await;
+    it.kernel.step(|cache| {
+        cache.hides_callers = true;
+        cache.is_unreachable = true;
+        cache.delays_requests = true;
+    });
+    let chmod = it.kernel.fchmod(OWNER.uid, Stalls { before_request: 5000, ..Stalls::default() });
+    assert_eq!(join!(chmod, after(1, it.kernel.stat(Stalls::default()))).0, Err(Errno::STALE));
+    assert_eq!(it.other.getattr(it.file).await.unwrap().attributes.mode, 0o644);
+    it.kernel.step(|cache| cache.delays_requests = false);
+    assert_eq!(it.kernel.fchmod(NEW_OWNER, Stalls::default()).await, Ok(()));
+}
+
+/// The kernel has looked up the successor of the caller's file. A delayed request may have been
+/// checked before that, so only a prompt one is left to the kernel.
+#[virtual_time]
+#[test]
+async fn delayed_removal_spares_another_users_file_in_a_sticky_directory() {
+    for (is_delayed, expected) in [(false, Ok(())), (true, Err(Errno::PERM))] {
+        let it = Machines::with_file(1, false).await;
+        let (mount, other) = (&it.kernel.mount, &it.other);
+        let made = other.make(InodeNo::ROOT, b"tmp", fs::Node::directory(0o1777), OWNER).await;
+        let directory = made.unwrap().attributes.ino;
+        mount.lookup(Ino::ROOT, b"tmp").await.unwrap();
+        let create = async |uid| {
+            let owner = fs::Caller { uid, ..OWNER };
+            other.make(directory, NAME, fs::Node::file(0o644), owner).await.unwrap();
+            mount.getattr(ino_out(directory), None).await.unwrap();
+            // After a verification has found a changed name, the directory caches none for a while.
+            pause(60_000).await;
+            mount.lookup(ino_out(directory), NAME).await.unwrap();
+        };
+        create(Process::UNKNOWN.caller().uid).await;
+        other.unlink(directory, NAME).await.unwrap();
+        create(NEW_OWNER).await;
+        it.kernel.step(|cache| cache.delays_requests = is_delayed);
+        assert_eq!(mount.unlink(ino_out(directory), NAME).await, expected);
     }
 }
 

@@ -91,7 +91,7 @@ impl Connection for Model {
     fn fail_io_if_saturated(&self) {}
 
     fn delays_requests(&self) -> bool {
-        false
+        self.step(|it| it.delays_requests)
     }
 
     fn size_probe(self: Arc<Self>, _: Process, _: FileId) -> Box<dyn SizeProbe> {
