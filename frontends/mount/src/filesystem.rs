@@ -423,7 +423,11 @@ impl FileSystem for MountedFs {
 
     async fn unlock(&self, ino: Ino, owner: Option<u64>, handle: Option<u64>) -> Result<()> {
         match (handle, owner) {
-            (Some(handle), _) => self.locks.unlock_at_release(ino, handle).await,
+            (Some(handle), _) => {
+                // The program goes on after its close, while the unlock waits for the lock service.
+                self.sessions.lost_locks.close(handle);
+                self.locks.unlock_at_release(ino, handle).await
+            }
             (None, Some(owner)) => self.locks.unlock_at_close(ino, LockOwner(owner)).await,
             (None, None) => Ok(()),
         }

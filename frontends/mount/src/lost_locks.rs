@@ -87,7 +87,7 @@ impl LostLocks {
         self.may_be_holder(process).await
     }
 
-    async fn may_be_holder(&self, process: Process) -> bool {
+    pub(crate) async fn may_be_holder(&self, process: Process) -> bool {
         loop {
             let locked = self.locked_files();
             let search = self.search(locked.clone(), move |users| users.includes(process));

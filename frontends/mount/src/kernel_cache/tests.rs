@@ -1,5 +1,6 @@
 //! Runs a mount against a model of the kernel, in virtual time, while another mount changes a file.
 
+mod lost_locks;
 mod model;
 mod names;
 mod reuse;
