@@ -65,6 +65,10 @@ impl NeedProvider {
             // The attempt saw no lock as held, so it may have lacked nothing else.
             return Ok(());
         }
+        if matches!(need, Need::Lock(..) | Need::Entry(..) | Need::Loan(..) | Need::LoanEnded(_)) {
+            // The other mount may be waiting for a lock that a guess holds.
+            ctx.signals.lock_needed.notify_waiters();
+        }
         let may_guess = access == Access::Operation && may_prefetch_locks();
         if may_guess && self.lock_for_change(&need, retry, deadline).await? {
             return Ok(());

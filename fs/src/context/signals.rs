@@ -1,5 +1,7 @@
 //! The wake-up signals of a mount. With them, any owner can request the work of any other.
 
+use std::sync::Arc;
+
 use tokio::sync::Notify;
 
 /// Wake-ups for the background tasks, and for the calls that wait for them.
@@ -19,6 +21,8 @@ pub(crate) struct Signals {
     /// Wakes all callers of `Context::wait_until`. Sent after each change that one of them may be
     /// waiting for, and on every tick.
     pub state_changed: Notify,
+    /// Ends the holds of guessed locks. Sent when a transaction is about to wait for another mount.
+    pub lock_needed: Arc<Notify>,
     /// Never sent. Tasks that run only on a timer wait for it.
     pub never: Notify,
 }

@@ -1,8 +1,9 @@
 //! Holds a directory's exclusive lock from a lookup until the change that is expected to follow
 //! (`docs/internals/sharing.md#upgrades`).
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
+use futures_util::future::{maybe_done, select};
 use lockservice::{Pin, Span};
 use tokio::sync::oneshot;
 
@@ -24,9 +25,9 @@ impl Sharing {
         state.changed_directories.note_miss(ino, self.ctx.world.clock.now())
     }
 
-    /// Keeps `pin` until the directory `ino` is `changed`. If that takes too long, gives the lock up,
-    /// because a silent mount cannot forfeit an exclusive lock. The caller drops the result when its
-    /// operation ends.
+    /// Keeps `pin` until the directory `ino` is `changed`, or this mount needs another lock. If the change
+    /// takes too long, gives the lock up, because a silent mount cannot forfeit an exclusive lock. The
+    /// caller drops the result when its operation ends.
     pub(crate) fn hold_for_change(
         &self,
         ino: InodeNo,
@@ -35,13 +36,18 @@ impl Sharing {
     ) -> oneshot::Sender<()> {
         let (operation, has_ended) = oneshot::channel();
         let ctx = Arc::clone(&self.ctx);
+        let lock_needed = Arc::clone(&ctx.signals.lock_needed).notified_owned();
         self.ctx.world.spawn("guessed lock", async move {
             let (world, granted) = (&ctx.world, ctx.world.clock.now());
-            let _ = world.until(granted + MAX_HOLD, has_ended).await;
-            let hold = MAX_TURN + world.clock.now().since(granted) * (1 + READS_PER_CHANGE);
-            let is_wrong = world.until(granted + hold.min(MAX_HOLD), changed).await.is_err();
+            let mut is_wrong = pin!(maybe_done(async {
+                let _ = world.until(granted + MAX_HOLD, has_ended).await;
+                let hold = MAX_TURN + world.clock.now().since(granted) * (1 + READS_PER_CHANGE);
+                world.until(granted + hold.min(MAX_HOLD), changed).await.is_err()
+            }));
+            select(is_wrong.as_mut(), pin!(lock_needed)).await;
             drop(pin);
-            if is_wrong {
+            is_wrong.as_mut().await;
+            if is_wrong.take_output() == Some(true) {
                 ctx.state.lock().changed_directories.note_wrong_guess(ino);
                 // After an error the lock merely stays.
                 let _ = ctx.locks.give_up(Span::one(ino.lock())).await;

@@ -158,3 +158,28 @@ fn levels_are_read_together() {
         assert_eq!(reads() - before, at_once);
     });
 }
+
+/// The holder of the other lock may be waiting for the directory.
+#[test]
+fn guess_keeps_nobody_waiting_once_its_mount_needs_another_lock() {
+    // Whether a call precedes the lookup, and the name. The other mount has the lock of "9".
+    for (checks_first, name) in [(true, "absent"), (true, "9"), (false, "9")] {
+        simulate(|world| async move {
+            let (volume, dir) = large_directory(&world, 10).await;
+            let mounts = [volume.mount_without_loans().await, volume.mount_without_loans().await];
+            for number in 0..10 {
+                create(&mounts[number % 2], dir, &number.to_string()).await;
+            }
+            if checks_first {
+                mounts[0].fs.getattr(dir).await.unwrap();
+            }
+            mounts[0].find(dir, name).await;
+            assert!(mounts[0].clerk.held(dir.lock(), Mode::Exclusive).is_some(), "no guess");
+            let started = world.clock.now();
+            mounts[1].fs.getattr(dir).await.unwrap();
+            let waited = world.clock.now().since(started);
+            let was_held = waited > Duration::from_millis(40);
+            assert_eq!(was_held, name == "absent", "{checks_first}, {name}: {waited:?}");
+        });
+    }
+}
