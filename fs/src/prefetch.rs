@@ -427,7 +427,8 @@ impl Prefetcher {
         let mut missing = locks_of(inos);
         self.retain_missing(&mut missing, mode);
         if !missing.is_empty() {
-            self.ctx.locks.hint(&missing, mode).await?;
+            let spans = covering_spans(&missing, 1);
+            self.run_batch(&spans, mode, self.ctx.locks.hint(&missing, mode)).await?;
         }
         Ok(())
     }
@@ -456,7 +457,8 @@ impl Prefetcher {
             // deadlock.
             let _ = self.ctx.world.until(deadline, self.ctx.acquire(span, mode)).await;
         };
-        stream::iter(spans).for_each_concurrent(None, request).await;
+        let requests = stream::iter(spans.iter().copied()).for_each_concurrent(None, request);
+        self.run_batch(&spans, mode, requests).await;
     }
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use blockstore::testing::MemoryDisk;
-use fs::{InodeNo, SetAttributes};
+use fs::{InodeNo, Lookup, SetAttributes};
 use lockservice::{Locks as _, Mode, Service as _, Span, testing::LocalLocks};
 use world::{Time, World, testing::simulate};
 
@@ -143,4 +143,42 @@ fn walk_keeps_only_the_locks_that_it_used() {
         world.clock.sleep(Duration::from_secs(5)).await;
         assert_eq!([taken(changed), taken(others), taken(&directories)], [changed.len(), 0, 0]);
     });
+}
+
+/// These batches take whole ranges of numbers, and so also the files of other trees between them.
+#[test]
+fn removals_and_writes_keep_no_lock_of_a_file_that_they_did_not_use() {
+    for removes in [true, false] {
+        simulate(|world| async move {
+            let volume = Volume::in_world(world.clone(), MemoryDisk::new()).await;
+            let creator = volume.mount().await;
+            let (own, other) = (creator.dir(ROOT, "own").await, creator.dir(ROOT, "other").await);
+            let mut unused = vec![other];
+            for name in (0..100).map(|number| number.to_string()) {
+                creator.file(own, &name, b"some").await;
+                unused.push(creator.file(other, &name, b"some").await);
+            }
+            creator.fs.sync().await.unwrap();
+            let walker = volume.mount_without_loans().await;
+            let names = Vec::from_iter((0..8).map(|number| (3 * number).to_string().into_bytes()));
+            let mut opened = Vec::new();
+            for name in &names {
+                if removes {
+                    walker.fs.unlink(own, name).await.unwrap();
+                } else if let Lookup::Found(it) = walker.fs.lookup_open(own, name).await.unwrap() {
+                    opened.push(it.attributes.ino);
+                }
+            }
+            for file in &opened {
+                walker.fs.write(*file, 0, "new".into()).await.unwrap();
+            }
+            let taken = |inos: &[InodeNo]| {
+                let held = inos.iter().map(|it| walker.clerk.held(it.lock(), Mode::Exclusive));
+                held.flatten().count()
+            };
+            assert!(taken(&unused) > 0, "no batch, with removals: {removes}");
+            world.clock.sleep(Duration::from_secs(5)).await;
+            assert_eq!([taken(&opened), taken(&unused)], [opened.len(), 0], "removals: {removes}");
+        });
+    }
 }
