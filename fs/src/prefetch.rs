@@ -9,6 +9,7 @@ mod read_around;
 mod region;
 mod small_files;
 pub(crate) mod state;
+mod unused_locks;
 mod upgrades;
 
 use std::{sync::Arc, time::Duration};

@@ -1,12 +1,7 @@
 //! Upgrades locks in batches for walks such as `chmod -R` and `cp -al`. Their lookups have taken the
 //! shared locks, and their changes then arrive by inode number, without a directory.
-//!
-//! Also gives up the exclusive locks that a batch of any kind has taken in vain.
 
-use std::sync::Arc;
-
-use futures_util::future::join_all;
-use lockservice::{Mode, Name, Span};
+use lockservice::{Mode, Name};
 
 use crate::{
     error::Error,
@@ -42,6 +37,7 @@ impl Prefetcher {
             return None;
         }
         state.prefetch.upgrades.spend(batch.len());
+        state.prefetch.upgrades.on_batch(&batch, self.ctx.world.clock.now());
         batch.push(ino);
         Some(batch)
     }
@@ -52,49 +48,7 @@ impl Prefetcher {
         let mut missing = locks_of(inos);
         self.retain_missing(&mut missing, Mode::Exclusive);
         self.request_spans(covering_spans(&missing, 1), Mode::Exclusive).await;
+        self.ctx.state.lock().prefetch.upgrades.on_batch(inos, self.ctx.world.clock.now());
         Ok(())
-    }
-
-    /// Runs `requests`, which ask for `spans` in `mode`. The exclusive locks that they add count as
-    /// unused, except those of open files.
-    pub(super) async fn run_batch<T>(
-        &self,
-        spans: &[Span],
-        mode: Mode,
-        requests: impl Future<Output = T>,
-    ) -> T {
-        if mode == Mode::Shared {
-            return requests.await;
-        }
-        let names = spans.iter().flat_map(|span| span.start().0..span.end().0).map(Name);
-        let missing = names.filter(|name| self.ctx.locks.held(*name, mode).is_none());
-        let mut added: Vec<InodeNo> = missing.filter_map(InodeNo::of_lock).collect();
-        let mut record = || {
-            let mut state = self.ctx.state.lock();
-            added.retain(|ino| !state.open_files.is_open(*ino));
-            state.prefetch.upgrades.on_batch(&added, self.ctx.world.clock.now());
-        };
-        // The caller may stop waiting, and a slow batch may outlast its first record.
-        record();
-        let result = requests.await;
-        record();
-        result
-    }
-
-    /// Gives up the locks that a finished walk has not used. If this mount fell silent, readers of those
-    /// files would have to wait for the end of its session.
-    pub(crate) fn release_unused_upgrades(&self) {
-        let now = self.ctx.world.clock.now();
-        let unused = self.ctx.state.lock().prefetch.upgrades.take_unused(now);
-        let mut names = locks_of(&unused);
-        names.retain(|name| self.ctx.locks.held(*name, Mode::Exclusive).is_some());
-        if names.is_empty() {
-            return;
-        }
-        let locks = Arc::clone(&self.ctx.locks);
-        self.ctx.world.spawn("release unused upgrades", async move {
-            // After an error the locks merely stay.
-            join_all(covering_spans(&names, 1).into_iter().map(|span| locks.give_up(span))).await;
-        });
     }
 }
