@@ -96,7 +96,7 @@ async fn maintenance_task(fs: Arc<Fs>, _signalled: bool) {
     fs.space_grant.review();
     world::buffer::release_if_unused();
     fs.advisory.release_idle_turn_locks();
-    fs.prefetcher.release_unused_locks();
+    fs.prefetcher.release_unused_upgrades();
     fs.sharing.recall_expired_loans();
     fs.sharing.commit_former_lenders();
     fs.snapshots.close_idle(fs.ctx.world.clock.now());

@@ -9,7 +9,6 @@ mod read_around;
 mod region;
 mod small_files;
 pub(crate) mod state;
-mod unused_locks;
 mod upgrades;
 
 use std::{sync::Arc, time::Duration};
@@ -146,7 +145,21 @@ impl Prefetcher {
 
     /// Locks and loads `files` with few requests. An error recurs for the file that is used.
     pub(crate) async fn lock_together(&self, files: &[InodeNo], mode: Mode) {
-        let _ = self.fetch_spans(files, mode, 1).await;
+        if mode == Mode::Shared {
+            let _ = self.fetch_spans(files, mode, 1).await;
+        } else if self.lock_exclusively(files).await.is_ok() {
+            let _ = self.load_locked(files.to_vec()).await;
+        }
+    }
+
+    /// Takes the exclusive locks of `inos`, and of no inode between them. If this mount fell silent, a
+    /// reader of such an inode would end its session.
+    async fn lock_exclusively(&self, inos: &[InodeNo]) -> Result<(), Error> {
+        self.request_free_locks(inos, Mode::Exclusive).await?;
+        let mut missing = locks_of(inos);
+        self.retain_missing(&mut missing, Mode::Exclusive);
+        self.request_spans(covering_spans(&missing, 1), Mode::Exclusive).await;
+        Ok(())
     }
 
     /// Fetches the `entries` of a listing of `dir`. Also prefetches the surrounding tree, with a
@@ -428,8 +441,7 @@ impl Prefetcher {
         let mut missing = locks_of(inos);
         self.retain_missing(&mut missing, mode);
         if !missing.is_empty() {
-            let spans = covering_spans(&missing, 1);
-            self.run_batch(&spans, mode, self.ctx.locks.hint(&missing, mode)).await?;
+            self.ctx.locks.hint(&missing, mode).await?;
         }
         Ok(())
     }
@@ -458,8 +470,7 @@ impl Prefetcher {
             // deadlock.
             let _ = self.ctx.world.until(deadline, self.ctx.acquire(span, mode)).await;
         };
-        let requests = stream::iter(spans.iter().copied()).for_each_concurrent(None, request);
-        self.run_batch(&spans, mode, requests).await;
+        stream::iter(spans).for_each_concurrent(None, request).await;
     }
 }
 

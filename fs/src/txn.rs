@@ -180,9 +180,7 @@ impl<'a> Tx<'a> {
         if self.is_held(name, mode) {
             self.state.turns.on_use(name);
             if let Some(ino) = InodeNo::of_lock(name).filter(|_| mode == Mode::Exclusive) {
-                let now = || self.ctx.world.clock.now();
-                self.state.prefetch.upgrades.on_use(ino, now);
-                self.state.prefetch.unused_locks.on_use(ino, now);
+                self.state.prefetch.upgrades.on_use(ino, || self.ctx.world.clock.now());
             }
             return Ok(());
         }

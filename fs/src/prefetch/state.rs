@@ -2,14 +2,13 @@
 
 mod debt;
 pub(crate) mod random_reads;
-mod unused_locks;
 mod upgrades;
 
 use std::{collections::BTreeSet, time::Duration};
 
 use world::Time;
 
-use self::{debt::Debt, random_reads::RandomReads, unused_locks::UnusedLocks, upgrades::Upgrades};
+use self::{debt::Debt, random_reads::RandomReads, upgrades::Upgrades};
 use crate::layout::geometry::{InodeNo, SegmentNo};
 
 /// The most inodes that are prefetched after one miss.
@@ -30,8 +29,6 @@ pub(crate) struct Prefetch {
     pub open_file_locks: MissTracker,
     /// Shared locks that a change needs exclusively.
     pub upgrades: Upgrades,
-    /// What batches of any kind have taken ahead of their use.
-    pub unused_locks: UnusedLocks,
     /// Inodes and directory pages that were not cached.
     pub metadata: MissTracker,
     /// Small files whose data was not cached.

@@ -1,6 +1,9 @@
 //! Upgrades locks in batches for walks such as `chmod -R` and `cp -al`. Their lookups have taken the
 //! shared locks, and their changes then arrive by inode number, without a directory.
 
+use std::sync::Arc;
+
+use futures_util::future::join_all;
 use lockservice::{Mode, Name};
 
 use crate::{
@@ -42,13 +45,27 @@ impl Prefetcher {
         Some(batch)
     }
 
-    /// Takes the exclusive locks of `inos`, and of no inode between them.
+    /// Takes the exclusive locks of a batch from [`Self::files_to_upgrade`].
     pub(crate) async fn upgrade_together(&self, inos: &[InodeNo]) -> Result<(), Error> {
-        self.request_free_locks(inos, Mode::Exclusive).await?;
-        let mut missing = locks_of(inos);
-        self.retain_missing(&mut missing, Mode::Exclusive);
-        self.request_spans(covering_spans(&missing, 1), Mode::Exclusive).await;
+        self.lock_exclusively(inos).await?;
         self.ctx.state.lock().prefetch.upgrades.on_batch(inos, self.ctx.world.clock.now());
         Ok(())
+    }
+
+    /// Gives up the locks that a finished walk has not used. If this mount fell silent, readers of those
+    /// files would have to wait for the end of its session.
+    pub(crate) fn release_unused_upgrades(&self) {
+        let now = self.ctx.world.clock.now();
+        let unused = self.ctx.state.lock().prefetch.upgrades.take_unused(now);
+        let mut names = locks_of(&unused);
+        names.retain(|name| self.ctx.locks.held(*name, Mode::Exclusive).is_some());
+        if names.is_empty() {
+            return;
+        }
+        let locks = Arc::clone(&self.ctx.locks);
+        self.ctx.world.spawn("release unused upgrades", async move {
+            // After an error the locks merely stay.
+            join_all(covering_spans(&names, 1).into_iter().map(|span| locks.give_up(span))).await;
+        });
     }
 }

@@ -145,40 +145,32 @@ fn walk_keeps_only_the_locks_that_it_used() {
     });
 }
 
-/// These batches take whole ranges of numbers, and so also the files of other trees between them.
 #[test]
-fn removals_and_writes_keep_no_lock_of_a_file_that_they_did_not_use() {
-    for removes in [true, false] {
-        simulate(|world| async move {
-            let volume = Volume::in_world(world.clone(), MemoryDisk::new()).await;
-            let creator = volume.mount().await;
-            let (own, other) = (creator.dir(ROOT, "own").await, creator.dir(ROOT, "other").await);
-            let mut unused = vec![other];
-            for name in (0..100).map(|number| number.to_string()) {
-                creator.file(own, &name, b"some").await;
-                unused.push(creator.file(other, &name, b"some").await);
-            }
-            creator.fs.sync().await.unwrap();
-            let walker = volume.mount_without_loans().await;
-            let names = Vec::from_iter((0..8).map(|number| (3 * number).to_string().into_bytes()));
-            let mut opened = Vec::new();
-            for name in &names {
-                if removes {
-                    walker.fs.unlink(own, name).await.unwrap();
-                } else if let Lookup::Found(it) = walker.fs.lookup_open(own, name).await.unwrap() {
-                    opened.push(it.attributes.ino);
-                }
-            }
-            for file in &opened {
-                walker.fs.write(*file, 0, "new".into()).await.unwrap();
-            }
-            let taken = |inos: &[InodeNo]| {
-                let held = inos.iter().map(|it| walker.clerk.held(it.lock(), Mode::Exclusive));
-                held.flatten().count()
-            };
-            assert!(taken(&unused) > 0, "no batch, with removals: {removes}");
-            world.clock.sleep(Duration::from_secs(5)).await;
-            assert_eq!([taken(&opened), taken(&unused)], [opened.len(), 0], "removals: {removes}");
-        });
-    }
+fn writes_to_open_files_take_no_lock_of_a_file_between_them() {
+    simulate(|world| async move {
+        let volume = Volume::in_world(world.clone(), MemoryDisk::new()).await;
+        let creator = volume.mount().await;
+        let (own, other) = (creator.dir(ROOT, "own").await, creator.dir(ROOT, "other").await);
+        let names = Vec::from_iter((0..20).map(|number| number.to_string()));
+        let mut between = Vec::new();
+        for name in &names {
+            creator.file(own, name, b"some").await;
+            between.push(creator.file(other, name, b"some").await);
+        }
+        creator.fs.sync().await.unwrap();
+        let (writer, mut opened) = (volume.mount_without_loans().await, Vec::new());
+        for name in &names {
+            let found = writer.fs.lookup_open(own, name.as_bytes()).await.unwrap();
+            let Lookup::Found(entry) = found else { panic!("{name} is missing") };
+            opened.push(entry.attributes.ino);
+        }
+        for file in &opened[..5] {
+            writer.fs.write(*file, 0, "new".into()).await.unwrap();
+        }
+        let taken = |inos: &[InodeNo]| {
+            inos.iter().filter(|it| writer.clerk.held(it.lock(), Mode::Exclusive).is_some()).count()
+        };
+        assert!(taken(&opened) > 5, "there was no batch");
+        assert_eq!(taken(&between), 0);
+    });
 }
