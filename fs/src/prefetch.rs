@@ -30,7 +30,7 @@ use crate::{
     txn::{Access, Found, Need, PageKind, Stop, Tx},
 };
 
-/// Inodes at most this far apart are locked with one span, which includes those between them.
+/// Inodes at most this far apart are locked with one shared span, which includes those between them.
 const MAX_LOCK_GAP: u64 = 32;
 /// How long to wait for prefetched locks that another mount holds. A holder that is only slow still
 /// releases them, and the next batch finds them free.
@@ -145,21 +145,7 @@ impl Prefetcher {
 
     /// Locks and loads `files` with few requests. An error recurs for the file that is used.
     pub(crate) async fn lock_together(&self, files: &[InodeNo], mode: Mode) {
-        if mode == Mode::Shared {
-            let _ = self.fetch_spans(files, mode, 1).await;
-        } else if self.lock_exclusively(files).await.is_ok() {
-            let _ = self.load_locked(files.to_vec()).await;
-        }
-    }
-
-    /// Takes the exclusive locks of `inos`, and of no inode between them. If this mount fell silent, a
-    /// reader of such an inode would end its session.
-    async fn lock_exclusively(&self, inos: &[InodeNo]) -> Result<(), Error> {
-        self.request_free_locks(inos, Mode::Exclusive).await?;
-        let mut missing = locks_of(inos);
-        self.retain_missing(&mut missing, Mode::Exclusive);
-        self.request_spans(covering_spans(&missing, 1), Mode::Exclusive).await;
-        Ok(())
+        let _ = self.fetch_spans(files, mode, 1).await;
     }
 
     /// Fetches the `entries` of a listing of `dir`. Also prefetches the surrounding tree, with a
@@ -448,10 +434,14 @@ impl Prefetcher {
 
     /// Requests the locks that other mounts hold, with one request for each span of at least
     /// `min_span` locks.
+    ///
+    /// An exclusive span includes no other inode. If this mount fell silent, a reader of such an inode
+    /// would end its session.
     async fn request_contended_locks(&self, inos: &[InodeNo], mode: Mode, min_span: u64) {
         let mut missing = locks_of(inos);
         self.retain_missing(&mut missing, mode);
-        let mut spans = covering_spans(&missing, MAX_LOCK_GAP);
+        let max_gap = if mode == Mode::Shared { MAX_LOCK_GAP } else { 1 };
+        let mut spans = covering_spans(&missing, max_gap);
         spans.retain(|span| span.end().0 - span.start().0 >= min_span);
         self.request_spans(spans, mode).await;
     }

@@ -47,7 +47,8 @@ impl Prefetcher {
 
     /// Takes the exclusive locks of a batch from [`Self::files_to_upgrade`].
     pub(crate) async fn upgrade_together(&self, inos: &[InodeNo]) -> Result<(), Error> {
-        self.lock_exclusively(inos).await?;
+        self.request_free_locks(inos, Mode::Exclusive).await?;
+        self.request_contended_locks(inos, Mode::Exclusive, 1).await;
         self.ctx.state.lock().prefetch.upgrades.on_batch(inos, self.ctx.world.clock.now());
         Ok(())
     }

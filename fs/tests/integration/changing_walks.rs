@@ -146,31 +146,39 @@ fn walk_keeps_only_the_locks_that_it_used() {
 }
 
 #[test]
-fn writes_to_open_files_take_no_lock_of_a_file_between_them() {
-    simulate(|world| async move {
-        let volume = Volume::in_world(world.clone(), MemoryDisk::new()).await;
-        let creator = volume.mount().await;
-        let (own, other) = (creator.dir(ROOT, "own").await, creator.dir(ROOT, "other").await);
-        let names = Vec::from_iter((0..20).map(|number| number.to_string()));
-        let mut between = Vec::new();
-        for name in &names {
-            creator.file(own, name, b"some").await;
-            between.push(creator.file(other, name, b"some").await);
-        }
-        creator.fs.sync().await.unwrap();
-        let (writer, mut opened) = (volume.mount_without_loans().await, Vec::new());
-        for name in &names {
-            let found = writer.fs.lookup_open(own, name.as_bytes()).await.unwrap();
-            let Lookup::Found(entry) = found else { panic!("{name} is missing") };
-            opened.push(entry.attributes.ino);
-        }
-        for file in &opened[..5] {
-            writer.fs.write(*file, 0, "new".into()).await.unwrap();
-        }
-        let taken = |inos: &[InodeNo]| {
-            inos.iter().filter(|it| writer.clerk.held(it.lock(), Mode::Exclusive).is_some()).count()
-        };
-        assert!(taken(&opened) > 5, "there was no batch");
-        assert_eq!(taken(&between), 0);
-    });
+fn exclusive_batches_take_no_lock_of_a_file_between_theirs() {
+    for removes in [false, true] {
+        simulate(|world| async move {
+            let volume = Volume::in_world(world.clone(), MemoryDisk::new()).await;
+            let creator = volume.mount().await;
+            let (own, other) = (creator.dir(ROOT, "own").await, creator.dir(ROOT, "other").await);
+            let names = Vec::from_iter((0..100).map(|number| number.to_string()));
+            let mut files = Vec::new();
+            let mut between = Vec::new();
+            for name in &names {
+                files.push(creator.file(own, name, b"some").await);
+                between.push(creator.file(other, name, b"some").await);
+            }
+            creator.fs.sync().await.unwrap();
+            let changer = volume.mount_without_loans().await;
+            if removes {
+                for name in &names[..5] {
+                    changer.fs.unlink(own, name.as_bytes()).await.unwrap();
+                }
+            } else {
+                for name in &names {
+                    changer.fs.lookup_open(own, name.as_bytes()).await.unwrap();
+                }
+                for file in &files[..5] {
+                    changer.fs.write(*file, 0, "new".into()).await.unwrap();
+                }
+            }
+            let taken = |inos: &[InodeNo]| {
+                let held = inos.iter().map(|it| changer.clerk.held(it.lock(), Mode::Exclusive));
+                held.flatten().count()
+            };
+            assert!(taken(&files[5..]) > 0, "no batch, with removals: {removes}");
+            assert_eq!(taken(&between), 0, "with removals: {removes}");
+        });
+    }
 }
