@@ -30,7 +30,7 @@ use crate::{
     txn::{Access, Found, Need, PageKind, Stop, Tx},
 };
 
-/// Inodes at most this far apart are locked with one shared span, which includes those between them.
+/// Inodes at most this far apart are locked together. A shared span includes those between them.
 const MAX_LOCK_GAP: u64 = 32;
 /// How long to wait for prefetched locks that another mount holds. A holder that is only slow still
 /// releases them, and the next batch finds them free.
@@ -432,17 +432,18 @@ impl Prefetcher {
         Ok(())
     }
 
-    /// Requests the locks that other mounts hold, with one request for each span of at least
-    /// `min_span` locks.
+    /// Requests the locks that other mounts hold, in groups of nearby locks that cover at least
+    /// `min_span` numbers.
     ///
-    /// An exclusive span includes no other inode. If this mount fell silent, a reader of such an inode
-    /// would end its session.
+    /// A shared group is one request. An exclusive group leaves out the inodes in its gaps: if this
+    /// mount fell silent, a reader of such an inode would end its session.
     async fn request_contended_locks(&self, inos: &[InodeNo], mode: Mode, min_span: u64) {
         let mut missing = locks_of(inos);
         self.retain_missing(&mut missing, mode);
         let max_gap = if mode == Mode::Shared { MAX_LOCK_GAP } else { 1 };
-        let mut spans = covering_spans(&missing, max_gap);
-        spans.retain(|span| span.end().0 - span.start().0 >= min_span);
+        let groups = missing.chunk_by(|name, next| next.0 - name.0 <= MAX_LOCK_GAP);
+        let wide = groups.filter(|group| group[group.len() - 1].0 - group[0].0 + 1 >= min_span);
+        let spans = wide.flat_map(|group| covering_spans(group, max_gap)).collect();
         self.request_spans(spans, mode).await;
     }
 

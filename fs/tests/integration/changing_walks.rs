@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use blockstore::testing::MemoryDisk;
-use fs::{InodeNo, Lookup, SetAttributes};
+use fs::{InodeNo, SetAttributes};
 use lockservice::{Locks as _, Mode, Service as _, Span, testing::LocalLocks};
 use world::{Time, World, testing::simulate};
 
@@ -73,6 +73,28 @@ fn locks_move_in_batches() {
             close(volume, creator, walker).await;
         });
     }
+}
+
+/// The runs of adjacent numbers are short in such a tree, because each directory lies between its siblings' files.
+#[test]
+fn removal_of_small_directories_rarely_waits() {
+    simulate(|world| async move {
+        let (volume, _creator, directories) = tree(&world, 2).await;
+        let remover = volume.mount().await;
+        let top = remover.find(ROOT, "top").await.unwrap().attributes.ino;
+        let mut misses = 0;
+        for (number, dir) in directories.iter().enumerate() {
+            remover.find(top, &number.to_string()).await.unwrap();
+            for file in files_in(&remover, *dir).await.into_iter().take(1) {
+                misses += u64::from(remover.clerk.held(file.lock(), Mode::Exclusive).is_none());
+            }
+            for name in ["0", "1"] {
+                remover.fs.unlink(*dir, name.as_bytes()).await.unwrap();
+            }
+            remover.fs.rmdir(top, number.to_string().as_bytes()).await.unwrap();
+        }
+        assert!(misses <= FILES / 50, "{misses} directories began with a miss");
+    });
 }
 
 #[test]
