@@ -68,6 +68,15 @@ impl Fixture {
         }
     }
 
+    /// Refreshes `coordinator` until it has a certificate of `ca`.
+    async fn await_switch(&self, coordinator: &Node, ca: &Authority) {
+        self.eventually(async || {
+            coordinator.refresh().await;
+            coordinator.is_issued_by(ca)
+        })
+        .await;
+    }
+
     async fn waiting(&self) -> Vec<u64> {
         let progress = self.catalog.ca_replacement().await.unwrap().unwrap();
         progress.waiting.iter().map(|record| record.node).collect()
@@ -99,12 +108,7 @@ async fn nodes_switch_to_a_new_ca_in_any_order() {
     cluster.replace_ca(&admin, &new).await.unwrap();
     assert_refused(cluster.replace_ca(&admin, &other).await, "is unfinished");
     assert_eq!(cluster.waiting().await, [2, 3, 4]);
-    cluster
-        .eventually(async || {
-            first.refresh().await;
-            first.is_issued_by(&new)
-        })
-        .await;
+    cluster.await_switch(&first, &new).await;
     assert!(cluster.accepts(&idle).await);
     assert_eq!(cluster.catalog.finish_ca_replacement(true).await.unwrap()[0].node, 2);
 
@@ -140,12 +144,7 @@ async fn nodes_switch_to_a_new_ca_in_any_order() {
     writer.close().await;
     cluster.eventually(async || cluster.catalog.ca_record().await.unwrap().is_some()).await;
     cluster.replace_ca(&admin, &other).await.unwrap();
-    cluster
-        .eventually(async || {
-            first.refresh().await;
-            first.is_issued_by(&other)
-        })
-        .await;
+    cluster.await_switch(&first, &other).await;
     assert!(cluster.accepts(&idle).await);
 }
 
@@ -158,12 +157,7 @@ async fn replacement_finishes_within_a_minute_of_the_last_revocation() {
     let _absent = cluster.node(4, Grant::Mount, clock.wall(), true).await;
     let new = Authority::create(CLUSTER, clock.wall()).unwrap();
     cluster.replace_ca(&admin, &new).await.unwrap();
-    cluster
-        .eventually(async || {
-            coordinator.refresh().await;
-            coordinator.is_issued_by(&new)
-        })
-        .await;
+    cluster.await_switch(&coordinator, &new).await;
     admin.refresh().await;
     let is_finished =
         async || cluster.catalog.ca_record().await.unwrap().unwrap().previous_is_retired;
@@ -209,12 +203,7 @@ async fn renewal_needs_no_poll_after_a_missed_replacement() {
             assert!(node.is_issued_by(&new) && cluster.accepts(node).await);
         };
         cluster.replace_ca(&admin, &new).await.unwrap();
-        cluster
-            .eventually(async || {
-                coordinator.refresh().await;
-                coordinator.is_issued_by(&new)
-            })
-            .await;
+        cluster.await_switch(&coordinator, &new).await;
         admin.refresh().await;
         renew(&early).await;
 
