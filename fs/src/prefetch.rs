@@ -30,8 +30,11 @@ use crate::{
     txn::{Access, Found, Need, PageKind, Stop, Tx},
 };
 
-/// Inodes at most this far apart are locked together. A shared span includes those between them.
+/// Inodes at most this far apart are locked together.
 const MAX_LOCK_GAP: u64 = 32;
+/// The size of a batch from which removals take the [`Gaps`] too. Without the gaps, a tree that
+/// several programs have filled at once would cost one request for each file.
+const LONG_REMOVAL: usize = 256;
 /// How long to wait for prefetched locks that another mount holds. A holder that is only slow still
 /// releases them, and the next batch finds them free.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -69,6 +72,14 @@ pub async fn without_lock_prefetch<T>(work: impl Future<Output = T>) -> T {
 
 pub(crate) fn may_prefetch_locks() -> bool {
     EXACT_LOCKS.try_with(|()| ()).is_err()
+}
+
+/// Whether a request for nearby locks includes the inodes between them. Those can belong to any tree. If
+/// this mount fell silent while it held their locks exclusively, their readers would end its session.
+#[derive(Clone, Copy)]
+enum Gaps {
+    Take,
+    Leave,
 }
 
 /// Takes locks and loads objects before an operation needs them.
@@ -111,8 +122,10 @@ impl Prefetcher {
         nearby.dedup();
         nearby.truncate(window);
         let remaining = window - nearby.len();
-        if self.fetch_spans(&nearby, mode, 1).await.is_ok() {
-            self.prefetch_tree(found.dir, mode, remaining).await;
+        let is_short_removal = mode == Mode::Exclusive && window < LONG_REMOVAL;
+        let gaps = if is_short_removal { Gaps::Leave } else { Gaps::Take };
+        if self.fetch_spans(&nearby, mode, 1, gaps).await.is_ok() {
+            self.prefetch_tree(found.dir, mode, remaining, gaps).await;
         }
     }
 
@@ -145,7 +158,8 @@ impl Prefetcher {
 
     /// Locks and loads `files` with few requests. An error recurs for the file that is used.
     pub(crate) async fn lock_together(&self, files: &[InodeNo], mode: Mode) {
-        let _ = self.fetch_spans(files, mode, 1).await;
+        let gaps = if mode == Mode::Shared { Gaps::Take } else { Gaps::Leave };
+        let _ = self.fetch_spans(files, mode, 1, gaps).await;
     }
 
     /// Fetches the `entries` of a listing of `dir`. Also prefetches the surrounding tree, with a
@@ -171,19 +185,25 @@ impl Prefetcher {
         }
         self.fetch_inodes(entries, Mode::Shared).await?;
         if window > 1 {
-            self.prefetch_tree(dir, Mode::Shared, window).await;
+            self.prefetch_tree(dir, Mode::Shared, window, Gaps::Take).await;
         }
         Ok(())
     }
 
     /// Fetches up to `limit` inodes with their locks: those below `dir`, level by level, then those
     /// below its parent, and so on. A tree walk would otherwise wait at each directory.
-    async fn prefetch_tree(&self, dir: InodeNo, mode: Mode, limit: usize) {
+    async fn prefetch_tree(&self, dir: InodeNo, mode: Mode, limit: usize, gaps: Gaps) {
         let deadline = self.ctx.world.clock.now() + TREE_TIMEOUT;
-        let _ = self.ctx.world.until(deadline, self.prefetch_levels(dir, mode, limit)).await;
+        let _ = self.ctx.world.until(deadline, self.prefetch_levels(dir, mode, limit, gaps)).await;
     }
 
-    async fn prefetch_levels(&self, dir: InodeNo, mode: Mode, limit: usize) -> Result<(), Error> {
+    async fn prefetch_levels(
+        &self,
+        dir: InodeNo,
+        mode: Mode,
+        limit: usize,
+        gaps: Gaps,
+    ) -> Result<(), Error> {
         // Inodes that are already cached do not count against `remaining`, so `scan_budget` bounds
         // the search.
         let mut top = dir;
@@ -197,7 +217,7 @@ impl Prefetcher {
                 let mut missing = self.missing_inodes(&level, mode);
                 missing.truncate(remaining);
                 remaining -= missing.len();
-                self.fetch_inodes(&missing, mode).await?;
+                self.fetch_spans(&missing, mode, MIN_CONTENDED_SPAN, gaps).await?;
             }
             let parent = self.ctx.state.lock().cache.inode(top).map(|cached| cached.inode.parent);
             match parent {
@@ -258,20 +278,20 @@ impl Prefetcher {
     /// Locks and loads `inos` in bulk. Free locks are requested in one message, and missing inodes
     /// are read together.
     pub(crate) async fn fetch_inodes(&self, inos: &[InodeNo], mode: Mode) -> Result<(), Error> {
-        self.fetch_spans(inos, mode, MIN_CONTENDED_SPAN).await
+        self.fetch_spans(inos, mode, MIN_CONTENDED_SPAN, Gaps::Take).await
     }
 
-    /// As [`Self::fetch_inodes`]. Takes only spans of at least `min_span` locks from other mounts,
-    /// and the locks in the gaps only if they are free.
+    /// As [`Self::fetch_inodes`]. Takes only spans of at least `min_span` locks from other mounts.
     async fn fetch_spans(
         &self,
         wanted: &[InodeNo],
         mode: Mode,
         min_span: u64,
+        gaps: Gaps,
     ) -> Result<(), Error> {
         let inos = self.with_gaps_filled(wanted, mode);
         self.request_free_locks(&inos, mode).await?;
-        self.request_contended_locks(wanted, mode, min_span).await;
+        self.request_contended_locks(wanted, mode, min_span, gaps).await;
         self.load_locked(inos).await
     }
 
@@ -434,13 +454,19 @@ impl Prefetcher {
 
     /// Requests the locks that other mounts hold, in groups of nearby locks that cover at least
     /// `min_span` numbers.
-    ///
-    /// A shared group is one request. An exclusive group leaves out the inodes in its gaps: if this
-    /// mount fell silent, a reader of such an inode would end its session.
-    async fn request_contended_locks(&self, inos: &[InodeNo], mode: Mode, min_span: u64) {
+    async fn request_contended_locks(
+        &self,
+        inos: &[InodeNo],
+        mode: Mode,
+        min_span: u64,
+        gaps: Gaps,
+    ) {
         let mut missing = locks_of(inos);
         self.retain_missing(&mut missing, mode);
-        let max_gap = if mode == Mode::Shared { MAX_LOCK_GAP } else { 1 };
+        let max_gap = match gaps {
+            Gaps::Take => MAX_LOCK_GAP,
+            Gaps::Leave => 1,
+        };
         let groups = missing.chunk_by(|name, next| next.0 - name.0 <= MAX_LOCK_GAP);
         let wide = groups.filter(|group| group[group.len() - 1].0 - group[0].0 + 1 >= min_span);
         let spans = wide.flat_map(|group| covering_spans(group, max_gap)).collect();

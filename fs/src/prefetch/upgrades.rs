@@ -9,7 +9,7 @@ use lockservice::{Mode, Name};
 use crate::{
     error::Error,
     layout::{geometry::InodeNo, span::covering_spans},
-    prefetch::{Prefetcher, locks_of, may_prefetch_locks, state::MAX_PREFETCH_INODES},
+    prefetch::{Gaps, Prefetcher, locks_of, may_prefetch_locks, state::MAX_PREFETCH_INODES},
 };
 
 impl Prefetcher {
@@ -48,7 +48,7 @@ impl Prefetcher {
     /// Takes the exclusive locks of a batch from [`Self::files_to_upgrade`].
     pub(crate) async fn upgrade_together(&self, inos: &[InodeNo]) -> Result<(), Error> {
         self.request_free_locks(inos, Mode::Exclusive).await?;
-        self.request_contended_locks(inos, Mode::Exclusive, 1).await;
+        self.request_contended_locks(inos, Mode::Exclusive, 1, Gaps::Leave).await;
         self.ctx.state.lock().prefetch.upgrades.on_batch(inos, self.ctx.world.clock.now());
         Ok(())
     }

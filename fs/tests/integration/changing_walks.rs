@@ -97,6 +97,32 @@ fn removal_of_small_directories_rarely_waits() {
     });
 }
 
+/// Programs that fill several directories at once give each of them scattered numbers.
+#[test]
+fn long_removal_of_scattered_files_moves_few_locks() {
+    simulate(|world| async move {
+        let volume = Volume::in_world(world.clone(), MemoryDisk::new()).await;
+        let creator = volume.mount().await;
+        let directories = [creator.dir(ROOT, "even").await, creator.dir(ROOT, "odd").await];
+        let names = Vec::from_iter((0..2 * FILES).map(|number| number.to_string()));
+        for name in &names {
+            for dir in directories {
+                creator.file(dir, name, b"").await;
+            }
+        }
+        creator.fs.sync().await.unwrap();
+        let remover = volume.mount().await;
+        let before = creator.fs.stats().revocations;
+        for dir in directories {
+            for name in &names {
+                remover.fs.unlink(dir, name.as_bytes()).await.unwrap();
+            }
+        }
+        let moves = creator.fs.stats().revocations - before;
+        assert!(moves <= 4 * FILES / 5, "{moves} revocations");
+    });
+}
+
 #[test]
 fn batch_leaves_a_silent_holder_alone() {
     const LEASE: Duration = Duration::from_secs(30);
@@ -168,7 +194,7 @@ fn walk_keeps_only_the_locks_that_it_used() {
 }
 
 #[test]
-fn exclusive_batches_take_no_lock_of_a_file_between_theirs() {
+fn small_exclusive_batches_take_no_lock_of_a_file_between_theirs() {
     for removes in [false, true] {
         simulate(|world| async move {
             let volume = Volume::in_world(world.clone(), MemoryDisk::new()).await;
