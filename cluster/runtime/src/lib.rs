@@ -37,7 +37,7 @@ pub mod internal {
     pub use crate::control::cluster::{describe_daemon, is_of_other_cluster};
     pub use crate::control::loss::{acknowledge, write_back};
     pub use crate::presence::Presence;
-    pub use crate::process::{child, launch, logs, successor, supervisor};
+    pub use crate::process::{child, descendants, launch, logs, successor, supervisor};
     pub use crate::session::slow_sharing::{PATTERNS_KEY, Patterns};
     pub use crate::volume_path::{
         VolumePath, canonicalize, canonicalize_existing, shows_whole_volume,

@@ -3,15 +3,11 @@
 //! A process group would take the terminal away from the program, and would miss those that leave it.
 //! So this process adopts the orphans, and all of them stay its descendants.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    io,
-    process::Command,
-};
+use std::{io, process::Command};
 
-use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, set_child_subreaper, wait};
+use runtime::internal::{descendants, launch};
+use rustix::process::{Pid, Signal, WaitOptions, wait};
 use tokio::signal::unix::{self, SignalKind};
-use world::internal::procfs::{self, Task};
 
 /// How a program has ended.
 #[derive(Clone, Copy)]
@@ -42,10 +38,7 @@ pub(super) struct Tree {
 
 impl Tree {
     pub(super) fn start(command: &mut Command) -> io::Result<Self> {
-        if !procfs::has_own_ids() {
-            return Err(io::Error::other("procfs is missing, or is that of another PID namespace"));
-        }
-        set_child_subreaper(Some(getpid()))?;
+        descendants::adopt_orphans()?;
         let exits = unix::signal(SignalKind::child())?;
         let program = Pid::from_child(&command.spawn()?);
         Ok(Self { program, ended: None, waits_for_all: false, exits })
@@ -78,41 +71,10 @@ impl Tree {
     }
 }
 
-/// The descendants of this process, parents first.
-fn descendants() -> Vec<u32> {
-    let mut children = BTreeMap::<u32, Vec<u32>>::new();
-    for id in procfs::process_ids().unwrap_or_default() {
-        if let Ok(stat) = Task::of(id).stat() {
-            children.entry(stat.parent).or_default().push(id);
-        }
-    }
-    let (mut found, mut next) = (children.remove(&std::process::id()).unwrap_or_default(), 0);
-    while let Some(parent) = found.get(next).copied() {
-        found.extend(children.remove(&parent).unwrap_or_default());
-        next += 1;
-    }
-    found
-}
-
-fn send(id: u32, signal: Signal) {
-    if let Some(pid) = Pid::from_raw(id.cast_signed()) {
-        let _ = kill_process(pid, signal);
-    }
-}
-
 pub(super) fn signal_all(signal: Signal) {
-    descendants().into_iter().for_each(|id| send(id, signal));
+    descendants::list(&[]).into_iter().for_each(|id| launch::signal(id, signal));
 }
 
-/// Also kills the processes that are started meanwhile. One whose parent ends during a scan may be
-/// missed by that, so the last two scans must find nothing new.
 pub(super) fn kill_all() {
-    let (mut killed, mut quiet_scans) = (BTreeSet::new(), 0);
-    while quiet_scans < 2 {
-        quiet_scans += 1;
-        for id in descendants().into_iter().filter(|id| killed.insert(*id)) {
-            send(id, Signal::KILL);
-            quiet_scans = 0;
-        }
-    }
+    descendants::kill_all(&[]);
 }
