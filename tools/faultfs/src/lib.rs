@@ -25,6 +25,13 @@ pub use disk::Disk;
 
 use std::{io, path::Path};
 
+/// Items for Plumeria's own crates. They are no part of the API.
+#[doc(hidden)]
+pub mod internal {
+    /// The subdirectory of the backing directory whose content the mount shows.
+    pub const LIVE: &str = "live";
+}
+
 /// Serves `backing` at `mountpoint` until it is unmounted.
 ///
 /// # Errors
