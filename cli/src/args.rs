@@ -3,6 +3,7 @@
 pub(crate) mod backup;
 pub(crate) mod check;
 mod cluster_default;
+pub(crate) mod crash_test;
 pub(crate) mod csi;
 pub(crate) mod disk;
 pub(crate) mod files;
@@ -161,6 +162,16 @@ pub(crate) enum Command {
     Doctor(monitor::Doctor),
     /// Measure the speed of a directory in about a minute.
     Bench(monitor::Bench),
+    /// Test whether a program's files survive crashes, on a scratch cluster.
+    ///
+    /// Each round starts a new cluster, runs the workload in a mount, injects a fault, recovers, and runs
+    /// the check in a new mount. The commands start in the mount's root. The first round has no fault.
+    /// Without --run, a built-in workload tests Plumeria itself, in about two minutes.
+    #[command(after_long_help = crash_test::AFTER_HELP)]
+    CrashTest(crash_test::CrashTest),
+    /// Run one of the small programs of `plumeria crash-test`.
+    #[command(hide = true)]
+    CrashTestHelper(crash_test::Helper),
     /// List, add, configure, drain, remove and scrub block servers.
     #[command(subcommand)]
     Server(ServerCommand),

@@ -4,6 +4,7 @@ pub(crate) mod acknowledge;
 pub(crate) mod backup;
 pub(crate) mod bench;
 pub(crate) mod cert;
+pub(crate) mod crash_test;
 pub(crate) mod csi;
 pub(crate) mod dashboard;
 pub(crate) mod default_cluster;

@@ -178,6 +178,8 @@ async fn dispatch(world: World, arguments: Arguments, output: Output) -> Outcome
         Command::Info(info) => command::info::run(&world, &info, timeout, output).await,
         Command::Doctor(doctor) => command::doctor::run(&world, &doctor, timeout, output).await,
         Command::Bench(bench) => command::bench::run(&world, &bench, output).await,
+        Command::CrashTest(test) => command::crash_test::run(&world, &test, timeout, output).await,
+        Command::CrashTestHelper(helper) => command::crash_test::helper(&helper),
         Command::Fsck(fsck) => command::fsck::run(&world, &fsck, timeout, output).await,
         Command::Quota(quota) => command::quota::run(&world, &quota, timeout, output).await,
         Command::Raft(raft) => command::raft::run(&world, &raft, timeout, output).await,

@@ -32,7 +32,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
             "bench",
         ],
     ),
-    ("Repair", &["fsck", "recover"]),
+    ("Checks and repair", &["fsck", "recover", "crash-test"]),
     ("Internals", &["server", "raft", "registry", "coordinator", "block", "worker"]),
     ("This program", &["version", "completions", "manpages", "help"]),
 ];

@@ -15,6 +15,7 @@ mod cluster;
 mod command_line;
 mod configuration;
 mod copy_range;
+mod crash_test;
 mod csi;
 mod disk_cache;
 mod escapes;

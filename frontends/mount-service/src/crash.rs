@@ -152,6 +152,16 @@ impl Records {
     }
 }
 
+/// Removes this user's records of dead daemons for a cluster that is gone.
+pub fn remove_records(client: &Client) {
+    let Some(Records { dir, prefix, .. }) = Records::open(client) else { return };
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        if entry.file_name().as_encoded_bytes().starts_with(prefix.as_bytes()) {
+            let _ = fs::remove_file(entry.path());
+        }
+    }
+}
+
 fn log_unrecorded(error: &io::Error) {
     tracing::debug!(%error, "cannot record the session");
 }

@@ -23,3 +23,5 @@ mod pause;
 pub(super) mod socket;
 pub(crate) mod supervision;
 mod test_signal;
+
+pub use socket::remove_socket;

@@ -37,6 +37,14 @@ fn file_name(connection: u32) -> String {
     format!("{connection}.sock")
 }
 
+/// Removes the socket of this user's mount, whose daemon is about to be killed. The mount must still
+/// exist, so that no other mount has the number of its connection.
+pub fn remove_socket(mounted: &Mounted) {
+    for directory in directories(geteuid().as_raw()) {
+        let _ = std::fs::remove_file(directory.join(file_name(mounted.connection)));
+    }
+}
+
 /// A listening socket. Dropping it removes the file, unless a successor has replaced that.
 pub(super) struct ControlSocket {
     listener: UnixListener,

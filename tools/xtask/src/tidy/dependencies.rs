@@ -85,6 +85,10 @@ const ALLOWED: &[(&str, Allowed)] = &[
         ]),
     ),
     ("undelete-service", Allowed::Only(&["runtime", "client", "fs", "world"])),
+    (
+        "crash-test",
+        Allowed::Only(&["faultfs", "mount-service", "fuse", "runtime", "client", "world"]),
+    ),
     ("console", Allowed::Only(&["runtime", "client", "monitor", "wire"])),
     (
         "job",

@@ -1,0 +1,232 @@
+//! The scratch cluster of one round. It is driven by the commands that a user would give.
+
+use std::{
+    collections::BTreeMap,
+    ffi::OsStr,
+    fs,
+    process::{Command, Stdio},
+    time::Duration,
+};
+
+use runtime::internal::{descendants, launch};
+use rustix::process::Signal;
+
+use crate::{
+    children::{self, Children},
+    disks, helpers,
+    options::Options,
+    plan::SERVERS,
+    scratch::{self, MOUNTS, SPARE, Scratch},
+    verdict::{OrToolFailure as _, Step, Verdict},
+};
+
+struct Mount {
+    daemon: u32,
+    /// It may have lost its session or its kernel connection, so it need not unmount cleanly.
+    was_frozen: bool,
+}
+
+pub(crate) struct Cluster<'a> {
+    pub(crate) scratch: &'a Scratch,
+    pub(crate) children: &'a mut Children,
+    options: &'a Options,
+    /// Who is at fault if a step fails. Until the workload starts, that is probably this machine.
+    pub(crate) blame: Verdict,
+    /// The process `plumeria dev`.
+    supervisor: Option<u32>,
+    /// The process of each server, to notice one that has crashed by itself and was restarted.
+    servers: BTreeMap<&'static str, u32>,
+    mounts: BTreeMap<&'static str, Mount>,
+    disks: Vec<u32>,
+}
+
+impl<'a> Cluster<'a> {
+    pub(crate) fn create(
+        scratch: &'a Scratch,
+        children: &'a mut Children,
+        options: &'a Options,
+    ) -> Step<Self> {
+        for name in [SPARE].iter().chain(&MOUNTS) {
+            fs::create_dir(scratch.path(name)).or_cannot("create a mount point")?;
+        }
+        let mut cluster = Self {
+            scratch,
+            children,
+            options,
+            blame: Verdict::ToolFailed,
+            supervisor: None,
+            servers: BTreeMap::new(),
+            mounts: BTreeMap::new(),
+            disks: Vec::new(),
+        };
+        cluster.start()?;
+        Ok(cluster)
+    }
+
+    /// The limit for a step. After a fault, any step may have to wait for a lease first.
+    fn timeout(&self) -> Duration {
+        self.options.timeout.saturating_add(self.options.lease)
+    }
+
+    fn run(&mut self, what: &str, command: &mut Command, limit: Duration) -> Step {
+        let ran = self.children.run(command, &self.scratch.path("plumeria.log"), limit)?;
+        ran.map_err(|failure| self.blame.because(format!("{what} {failure}")))
+    }
+
+    fn plumeria(&mut self, name: &str, arguments: &[&dyn AsRef<OsStr>]) -> Step {
+        let mut command = launch::own_command().or_cannot("find this program")?;
+        command.arg(name).args(arguments).stdin(Stdio::null());
+        command.arg(format!("--timeout={}", humantime::format_duration(self.timeout())));
+        // The command's own timeout comes first, because its message names the cause.
+        let work = if name == "fsck" { self.options.check_time_limit } else { Duration::ZERO };
+        let limit = self.timeout().saturating_mul(2).saturating_add(work);
+        self.run(&format!("`plumeria {name}`"), &mut command, limit)
+    }
+
+    fn pid(&self, name: &str) -> Option<u32> {
+        launch::read_pid(&self.scratch.data().join(format!("run/{name}.pid")))
+    }
+
+    /// The process of the cluster that has the pid file `name`.
+    fn process(&self, name: &str) -> Step<u32> {
+        let own = self.pid(name).filter(|id| descendants::list(&[]).contains(id));
+        own.ok_or_else(|| self.blame.because(format!("the process {name} is not running")))
+    }
+
+    fn start(&mut self) -> Step {
+        let data = self.scratch.data();
+        let spare = self.scratch.path(SPARE);
+        let lease = format!("--lease={}", humantime::format_duration(self.options.lease));
+        self.plumeria(
+            "dev",
+            &[
+                &data,
+                &spare,
+                &lease,
+                &"--coordinators=3",
+                &"--processes",
+                &"--no-dashboard",
+                &"--detach",
+            ],
+        )?;
+        self.supervisor = Some(self.process("dev")?);
+        for server in SERVERS {
+            self.servers.insert(server, self.process(server)?);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn install_faulty_disks(&mut self) -> Step {
+        self.plumeria("stop", &[&self.scratch.data()])?;
+        self.disks = disks::install(self.scratch, self.children, self.options.timeout)?;
+        self.start()
+    }
+
+    pub(crate) fn mount(&mut self, name: &'static str) -> Step {
+        // An earlier mount of this name may have left the file, whose number may be another's by now.
+        let pid_name = format!("mount-{name}");
+        let _ = fs::remove_file(self.scratch.data().join(format!("run/{pid_name}.pid")));
+        self.plumeria("mount", &[&self.scratch.data(), &self.scratch.path(name), &"--detach"])?;
+        let daemon = self.process(&pid_name)?;
+        self.children.adopt(daemon);
+        self.mounts.insert(name, Mount { daemon, was_frozen: false });
+        Ok(())
+    }
+
+    pub(crate) fn sync(&mut self, name: &str) -> Step {
+        self.plumeria("sync", &[&self.scratch.path(name)])
+    }
+
+    /// Kills every process that is not the cluster's.
+    pub(crate) fn kill_commands(&mut self) -> Step {
+        let daemons = self.mounts.values().map(|mount| mount.daemon);
+        let own = Vec::from_iter(daemons.chain(self.supervisor).chain(self.disks.iter().copied()));
+        self.children.kill_all(&own)
+    }
+
+    /// Ends the commands, and unmounts the mounts that they have used.
+    pub(crate) fn unmount_all(&mut self) -> Step {
+        self.kill_commands()?;
+        while let Some((&name, &Mount { daemon, was_frozen })) = self.mounts.first_key_value() {
+            let unmounted = match self.children.exit_of(daemon) {
+                None => self.plumeria("umount", &[&self.scratch.path(name)]),
+                Some(status) => {
+                    let log = self.scratch.data().join(format!("run/mount-{name}.log"));
+                    let reason = format!("a mount has ended ({status}){}", children::quote(&log));
+                    Err(self.blame.because(reason))
+                }
+            };
+            match unmounted {
+                Err(stop) if was_frozen && stop.verdict == self.blame => self.kill_mount(name)?,
+                unmounted => unmounted?,
+            }
+            self.mounts.remove(name);
+        }
+        Ok(())
+    }
+
+    /// Stops a mount's daemon, if there is that mount.
+    pub(crate) fn freeze(&mut self, name: &str) {
+        if let Some(mount) = self.mounts.get_mut(name) {
+            mount.was_frozen = true;
+            self.children.signal(mount.daemon, Signal::STOP);
+        }
+    }
+
+    /// Takes every file from a frozen mount, and lets that mount continue.
+    pub(crate) fn take_over_and_thaw(&mut self, name: &str) -> Step {
+        let mut walk = helpers::command("walk")?;
+        walk.arg(self.scratch.path(SPARE));
+        let limit = self.timeout().saturating_add(self.options.check_time_limit);
+        self.run("taking the files of the frozen mount", &mut walk, limit)?;
+        if let Some(mount) = self.mounts.get(name) {
+            self.children.signal(mount.daemon, Signal::CONT);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn kill_mount(&mut self, name: &str) -> Step {
+        if let Some(mount) = self.mounts.remove(name) {
+            self.children.signal(mount.daemon, Signal::KILL);
+        }
+        scratch::detach(&self.scratch.path(name))
+    }
+
+    /// Kills a server, and waits until `plumeria dev` has started it again.
+    pub(crate) fn kill_server(&mut self, server: &'static str) -> Step {
+        self.check_servers()?;
+        let old = self.process(server)?;
+        launch::signal(old, Signal::KILL);
+        let file = self.scratch.data().join(format!("run/{server}.pid"));
+        let is_replaced = |_: &mut Children| launch::read_pid(&file).is_some_and(|id| id != old);
+        self.children.wait_until(self.timeout(), is_replaced)?;
+        self.servers.insert(server, self.process(server)?);
+        Ok(())
+    }
+
+    /// Kills everything, drops the servers' unsynced writes, and starts the cluster again.
+    pub(crate) fn lose_power(&mut self, tearing: Option<&str>) -> Step {
+        self.check_servers()?;
+        self.children.kill_all(&std::mem::take(&mut self.disks))?;
+        self.mounts.clear();
+        [SPARE].iter().chain(&MOUNTS).try_for_each(|it| scratch::detach(&self.scratch.path(it)))?;
+        disks::cut(self.scratch, self.children, tearing)?;
+        self.start()
+    }
+
+    fn check_servers(&self) -> Step {
+        let has_ended =
+            |(name, id): &(&&str, &u32)| self.pid(name) != Some(**id) || !launch::is_alive(**id);
+        let Some((name, _)) = self.servers.iter().find(has_ended) else { return Ok(()) };
+        let log = self.scratch.data().join(format!("run/{name}.log"));
+        Err(self.blame.because(format!("{name} has ended by itself: see {}", log.display())))
+    }
+
+    /// Fails if Plumeria is not sound at the end of a round.
+    pub(crate) fn verify(&mut self) -> Step {
+        self.unmount_all()?;
+        // On the live volume, `fsck` would wait to see whether a mount frees the deleted files.
+        self.plumeria("fsck", &[&self.scratch.data(), &"--data", &"--snapshot"])?;
+        self.check_servers()
+    }
+}
