@@ -115,6 +115,29 @@ fn real_time_frozen_mount_loses_only_what_was_not_synced() {
 }
 
 #[test]
+fn real_time_frozen_mount_that_has_only_read_loses_its_advisory_lock() {
+    // In the second round, the first mount keeps the lock until the second has got it too.
+    let run = "--run=exec 9<lock; if [ $PLUMERIA_CRASH_TEST_MOUNT = 2 ]; then
+            until [ -e $HERE/held ]; do sleep 0.05; done; rm $HERE/held; flock 9; touch $HERE/taken
+        else
+            flock 9; rm -f $HERE/taken; touch $HERE/held; echo held
+            mkdir $HERE/first || until [ -e $HERE/taken ]; do sleep 0.05; done
+        fi";
+    // The first mount must hold no exclusive lock, for which a reader would wait anyway.
+    let set_up = "--set-up=touch ../mnt2/lock";
+    let flags = [
+        "--rounds=1",
+        "--fault=freeze-mount",
+        "--after=1",
+        "--mounts=2",
+        set_up,
+        run,
+        "--check=true",
+    ];
+    Place::new().expect(&flags, 0, "");
+}
+
+#[test]
 fn sqlite_without_syncs_is_caught_and_the_printed_commands_work() {
     let place = Place::new();
     let run = "python3 $HERE/insert.py off";

@@ -1,15 +1,16 @@
 //! The scratch cluster of one round. It is driven by the commands that a user would give.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     ffi::OsStr,
     fs,
     process::{Command, Stdio},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use runtime::internal::{descendants, launch};
 use rustix::process::Signal;
+use serde_json::Value;
 
 use crate::{
     children::{self, Children},
@@ -19,6 +20,10 @@ use crate::{
     scratch::{self, MOUNTS, SPARE, Scratch},
     verdict::{OrToolFailure as _, Step, Verdict},
 };
+
+/// The output of the latest command of the test itself.
+const LOG: &str = "plumeria.log";
+const SESSION_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 struct Mount {
     daemon: u32,
@@ -69,7 +74,7 @@ impl<'a> Cluster<'a> {
     }
 
     fn run(&mut self, what: &str, command: &mut Command, limit: Duration) -> Step {
-        let ran = self.children.run(command, &self.scratch.path("plumeria.log"), limit)?;
+        let ran = self.children.run(command, &self.scratch.path(LOG), limit)?;
         ran.map_err(|failure| self.blame.because(format!("{what} {failure}")))
     }
 
@@ -173,8 +178,33 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Takes every file from a frozen mount, and lets that mount continue.
-    pub(crate) fn take_over_and_thaw(&mut self, name: &str) -> Step {
+    /// The sessions of the mounts whose leases have not ended.
+    fn live_sessions(&mut self) -> Step<BTreeSet<u64>> {
+        self.plumeria("sessions", &[&self.scratch.data(), &"--json"])?;
+        let text = fs::read_to_string(self.scratch.path(LOG)).or_cannot("read the sessions")?;
+        let report: Value = serde_json::from_str(text.lines().last().unwrap_or_default())
+            .or_cannot("read the sessions")?;
+        let rows = report["sessions"].as_array().into_iter().flatten();
+        let live = rows.filter(|row| row["kind"] == "mount" && row["state"] == "live");
+        Ok(live.filter_map(|row| row["session"].as_u64()).collect())
+    }
+
+    /// Freezes a mount until its lease has ended and another mount has taken every file.
+    ///
+    /// The walk alone would not wait for a mount that has only read, and that may hold an advisory lock.
+    pub(crate) fn freeze_beyond_lease(&mut self, name: &str) -> Step {
+        self.freeze(name);
+        let before = self.live_sessions()?;
+        let started = Instant::now();
+        // On a very slow machine, the lease may have ended before the first look.
+        let mut has_ended = before.len() <= self.mounts.len();
+        while !has_ended {
+            if started.elapsed() >= self.timeout() {
+                return Err(self.blame.because("the lease of the frozen mount has not ended"));
+            }
+            self.children.wait_until(SESSION_POLL_INTERVAL, |_| false)?;
+            has_ended = !self.live_sessions()?.is_superset(&before);
+        }
         let mut walk = helpers::command("walk")?;
         walk.arg(self.scratch.path(SPARE));
         let limit = self.timeout().saturating_add(self.options.check_time_limit);

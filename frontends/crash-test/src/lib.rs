@@ -2,11 +2,11 @@
 //!
 //! ```text
 //! plumeria crash-test            waits, and takes the user's signals
-//!  └─ guard                      runs the rounds; cleans up when its standard input ends
-//!      ├─ plumeria dev           the servers, and a spare mount
-//!      ├─ plumeria mount         one for each workload, and then one for the check
-//!      ├─ faulty disks           only for a power loss
-//!      └─ the user's commands
+//!  `- guard                      runs the rounds; cleans up when its standard input ends
+//!      |- plumeria dev           the servers, and a spare mount
+//!      |- plumeria mount         one for each workload, and then one for the check
+//!      |- faulty disks           only for a power loss
+//!      `- the user's commands
 //! ```
 //!
 //! The guard adopts all orphans, so the processes of a test are exactly its descendants. It never uses a

@@ -193,10 +193,9 @@ impl Player<'_> {
                 cluster.kill_mount(first)
             }
             Fault::FreezeMount => {
-                cluster.freeze(first);
                 workloads.excuse_first();
                 (self.announce)("waiting for the frozen mount's lease");
-                cluster.take_over_and_thaw(first)
+                cluster.freeze_beyond_lease(first)
             }
             Fault::KillServer => {
                 crash.server().into_iter().try_for_each(|it| cluster.kill_server(it))
