@@ -1,6 +1,6 @@
 //! The arguments of `plumeria crash-test`.
 
-use std::{path::PathBuf, time::Duration};
+use std::{ffi::OsString, path::PathBuf, time::Duration};
 
 use clap::{Args, builder::NonEmptyStringValueParser, value_parser};
 use crash_test::{Fault, Point};
@@ -49,7 +49,7 @@ pub(crate) struct CrashTest {
     #[arg(long, value_name = "D", value_parser = humantime::parse_duration)]
     pub(crate) time_limit: Option<Duration>,
     /// Fail a set-up command or a check that does not end after this time [default: 10m].
-    #[arg(long, value_name = "D", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "D", requires = "run", value_parser = humantime::parse_duration)]
     pub(crate) check_time_limit: Option<Duration>,
     /// The cluster's lease: how long a frozen mount keeps its files. At least 2s [default: 6s].
     #[arg(long, value_name = "D", value_parser = humantime::parse_duration)]
@@ -68,5 +68,5 @@ pub(crate) struct CrashTest {
 #[derive(Args, Debug)]
 pub(crate) struct Helper {
     pub(crate) name: String,
-    pub(crate) paths: Vec<PathBuf>,
+    pub(crate) words: Vec<OsString>,
 }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use client::failure::{Failure, Kind, Outcome};
-use console::exit;
+use console::{args::has_flag, exit};
 use crash_test::{Commands, Event, Fault, Options, Point, Report, Round, Verdict};
 use indicatif::ProgressBar;
 use runtime::parent::exit_code;
@@ -35,6 +35,9 @@ pub(crate) async fn run(
     if args.lease.is_some_and(|lease| lease < MIN_LEASE) {
         return Err(Failure::usage("--lease must be at least 2s"));
     }
+    if [args.time_limit, args.check_time_limit].contains(&Some(Duration::ZERO)) {
+        return Err(Failure::usage("a time limit must be above zero"));
+    }
     if let Some(scratch) = &args.guard {
         return guard(args, &options(world, args, timeout), scratch, output);
     }
@@ -51,7 +54,7 @@ pub(crate) async fn run(
 }
 
 pub(crate) fn helper(helper: &Helper) -> Outcome {
-    let ran = crash_test::helpers::run(&helper.name, &helper.paths);
+    let ran = crash_test::helpers::run(&helper.name, &helper.words);
     ran.map_err(|error| Failure::from_error(Kind::Failed, error))
 }
 
@@ -80,10 +83,9 @@ fn guard(args: &CrashTest, options: &Options, scratch: &Path, output: Output) ->
     output.heading(&format!("Testing {subject} in {rounds}, with seed {}", options.seed));
     let bar = match output.json {
         true => ProgressBar::hidden(),
-        false => output::progress_bar(
-            total.into(),
-            "{bar:20} {pos}/{len} rounds, {eta} left: {wide_msg}",
-        ),
+        false => {
+            output::progress_bar(total.into(), "{bar:20} {pos}/{len} rounds{prefix}: {wide_msg}")
+        }
     };
     bar.enable_steady_tick(Duration::from_secs(1));
     let notify = |event: Event<'_>| match event {
@@ -91,6 +93,9 @@ fn guard(args: &CrashTest, options: &Options, scratch: &Path, output: Output) ->
         Event::Finished(round) => {
             bar.suspend(|| print_round(round, output));
             bar.inc(1);
+            let left =
+                bar.elapsed().as_secs() * u64::from(total - round.number) / u64::from(round.number);
+            bar.set_prefix(format!(", about {} left", monitor::format::time_span(left)));
         }
     };
     let report = crash_test::run(options, scratch, &notify);
@@ -98,7 +103,7 @@ fn guard(args: &CrashTest, options: &Options, scratch: &Path, output: Output) ->
     let Report { rounds, kept } = report?;
     let failed = rounds.last().filter(|round| round.verdict != Verdict::Passed);
     let verdict = failed.map_or(Verdict::Passed, |round| round.verdict);
-    let repeat = failed.map(|round| repeat_command(args, options.seed, round));
+    let repeat = failed.map(|round| repeat_command(args, options, round));
     let mount = kept.as_deref().map(|dir| {
         format!("plumeria dev {} {} --detach", quoted(&dir.join("data")), quoted(&dir.join("mnt")))
     });
@@ -164,13 +169,14 @@ const fn conclusion(verdict: Verdict, mounts: usize) -> &'static str {
 }
 
 /// The command that plays only `round`, after the round without a fault.
-fn repeat_command(args: &CrashTest, seed: u64, round: &Round) -> String {
+fn repeat_command(args: &CrashTest, options: &Options, round: &Round) -> String {
     let text = |text: &Option<String>| text.as_ref().map(|it| quoted(Path::new(it)));
     let time = |time: Option<Duration>| {
         time.map(|it| humantime::format_duration(it).to_string().replace(' ', ""))
     };
+    let words = Vec::from_iter(std::env::args_os());
     let flags = [
-        ("seed", Some(seed.to_string())),
+        ("seed", Some(options.seed.to_string())),
         ("rounds", Some(u8::from(round.crash.is_some()).to_string())),
         ("fault", round.crash.map(|it| it.fault.name().to_owned())),
         ("after", round.crash.map(|it| it.after.to_string())),
@@ -178,7 +184,8 @@ fn repeat_command(args: &CrashTest, seed: u64, round: &Round) -> String {
         ("time-limit", time(args.time_limit)),
         ("check-time-limit", time(args.check_time_limit)),
         ("lease", time(args.lease)),
-        ("dir", args.dir.as_deref().map(quoted)),
+        ("timeout", time(has_flag(&words, "--timeout").then_some(options.timeout))),
+        ("dir", args.dir.as_deref().and_then(|dir| dir.canonicalize().ok()).as_deref().map(quoted)),
         ("set-up", text(&args.set_up)),
         ("run", text(&args.run)),
         ("check", text(&args.check)),

@@ -138,6 +138,38 @@ fn real_time_frozen_mount_that_has_only_read_loses_its_advisory_lock() {
 }
 
 #[test]
+fn real_time_mount_that_crashes_after_a_freeze_is_reported() {
+    // In the second round, the daemon is killed as soon as it runs again.
+    let run = "--run=daemon=$(cat $PLUMERIA_CLUSTER/run/mount-mnt.pid); cd $HERE; mkdir first && exit
+        is_frozen() { grep -q stopped /proc/$daemon/status; }
+        echo go; until is_frozen; do sleep 0.05; done; while is_frozen; do sleep 0.05; done; kill -9 $daemon";
+    let flags = ["--rounds=1", "--fault=freeze-mount", "--after=1", run, "--check=true"];
+    Place::new().expect(&flags, 4, "a mount has crashed");
+}
+
+#[test]
+fn killed_mount_takes_its_whole_workload_along_and_no_other() {
+    // Each workload has an orphan outside its group, which holds a lock on the host.
+    let run = "--run=cd $HERE; own=$PLUMERIA_CRASH_TEST_MOUNT; mkdir round1-$own && exit
+        setsid -f flock lock$own sh -c \">held$own; exec sleep 600\"
+        until [ -e held1 ] && [ -e held2 ]; do sleep 0.05; done
+        if [ $own = 1 ]; then echo go; exec sleep 600; fi
+        flock lock1 true && ! flock -n lock2 true";
+    let flags =
+        ["--rounds=1", "--fault=kill-mount", "--after=1", "--mounts=2", run, "--check=true"];
+    Place::new().expect(&flags, 0, "");
+}
+
+#[test]
+fn as_root_mount_that_the_workload_leaves_is_removed() {
+    Place::new().expect(
+        &["--rounds=0", "--run=mkdir in && mount -t tmpfs none in", "--check=rmdir in"],
+        0,
+        "",
+    );
+}
+
+#[test]
 fn sqlite_without_syncs_is_caught_and_the_printed_commands_work() {
     let place = Place::new();
     let run = "python3 $HERE/insert.py off";
@@ -215,7 +247,7 @@ fn failures_without_a_fault_name_their_cause() {
         (&["--run=true", "--check=true", "--set-up=false"], 2, "the set-up command has failed"),
         (&["--run=yes", "--check=true"], 2, "has printed over"),
         (&["--run", &kill("block-12"), "--check=true"], 4, "block-12 has ended by itself"),
-        (&["--run", &kill("mount-mnt"), "--check=true"], 4, "a mount has ended"),
+        (&["--run", &kill("mount-mnt"), "--check=true"], 4, "a mount has crashed"),
     ];
     for (flags, code, reason) in table {
         assert_eq!(last_round(&place.expect(flags, code, reason))["number"], 1);
@@ -270,7 +302,7 @@ fn signals_leave_nothing_and_spare_another_cluster() {
     for (target, signal, code) in table {
         // The workload leaves a process outside its group, and a frozen mount with a call that waits.
         let run = "--run=setsid sleep 600 & kill -STOP $(cat $PLUMERIA_CLUSTER/run/mount-mnt.pid)
-            cp $PLUMERIA_CLUSTER/plumeria.toml $HERE; echo $PPID >$HERE/guard.new; mv $HERE/guard.new $HERE/guard; touch file";
+            cp $PLUMERIA_CLUSTER/plumeria.toml $HERE; ps -o ppid= -p $PPID >$HERE/guard.new; mv $HERE/guard.new $HERE/guard; touch file";
         let mut command = place.command(&[run, "--check=true"]);
         let mut test = Process::spawn(command.process_group(0).stdout(Stdio::null())).unwrap();
         wait_until("the workload", || place.0.path("guard").exists());

@@ -24,6 +24,8 @@ use crate::{
 /// The output of the latest command of the test itself.
 const LOG: &str = "plumeria.log";
 const SESSION_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The time for a dead daemon's last threads to exit. A live one stays if its mount has a copy elsewhere.
+const EXIT_GRACE: Duration = Duration::from_secs(2);
 
 struct Mount {
     daemon: u32,
@@ -142,27 +144,34 @@ impl<'a> Cluster<'a> {
         self.plumeria("sync", &[&self.scratch.path(name)])
     }
 
-    /// Kills every process that is not the cluster's.
-    pub(crate) fn kill_commands(&mut self) -> Step {
+    /// Kills every process outside the cluster and the trees of `spared`.
+    pub(crate) fn kill_commands(&mut self, spared: &[u32]) -> Step {
         let daemons = self.mounts.values().map(|mount| mount.daemon);
-        let own = Vec::from_iter(daemons.chain(self.supervisor).chain(self.disks.iter().copied()));
-        self.children.kill_all(&own)
+        let others = self.disks.iter().chain(spared).copied();
+        self.children.kill_all(&Vec::from_iter(daemons.chain(self.supervisor).chain(others)))
     }
 
     /// Ends the commands, and unmounts the mounts that they have used.
     pub(crate) fn unmount_all(&mut self) -> Step {
-        self.kill_commands()?;
+        self.kill_commands(&[])?;
         while let Some((&name, &Mount { daemon, was_frozen })) = self.mounts.first_key_value() {
+            let point = self.scratch.path(name);
+            scratch::detach_below(&point);
             let unmounted = match self.children.exit_of(daemon) {
-                None => self.plumeria("umount", &[&self.scratch.path(name)]),
-                Some(status) => {
-                    let log = self.scratch.data().join(format!("run/mount-{name}.log"));
-                    let reason = format!("a mount has ended ({status}){}", children::quote(&log));
-                    Err(self.blame.because(reason))
-                }
+                None => self.plumeria("umount", &[&point]),
+                Some(status) => Err(self.blame.because(format!("a mount has ended ({status})"))),
             };
+            self.children.wait_until(EXIT_GRACE, |children| children.exit_of(daemon).is_some())?;
+            // A daemon exits by itself if its watchdog has cut it off, but a signal means a crash.
+            if let Some(status) = self.children.exit_of(daemon).filter(|it| it.code().is_none()) {
+                let log = self.scratch.data().join(format!("run/mount-{name}.log"));
+                let reason = format!("a mount has crashed ({status}){}", children::quote(&log));
+                return Err(self.blame.because(reason));
+            }
             match unmounted {
-                Err(stop) if was_frozen && stop.verdict == self.blame => self.kill_mount(name)?,
+                Err(stop) if was_frozen && stop.verdict == self.blame => {
+                    self.kill_mount(name, &[])?;
+                }
                 unmounted => unmounted?,
             }
             self.mounts.remove(name);
@@ -215,10 +224,13 @@ impl<'a> Cluster<'a> {
         Ok(())
     }
 
-    pub(crate) fn kill_mount(&mut self, name: &str) -> Step {
+    /// Kills a mount, and all commands outside the trees of `spared`. They go before the dead mount does, because
+    /// they could write into the directory beneath it.
+    pub(crate) fn kill_mount(&mut self, name: &str, spared: &[u32]) -> Step {
         if let Some(mount) = self.mounts.remove(name) {
             self.children.signal(mount.daemon, Signal::KILL);
         }
+        self.kill_commands(spared)?;
         scratch::detach(&self.scratch.path(name))
     }
 

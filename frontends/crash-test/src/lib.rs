@@ -9,8 +9,8 @@
 //!      `- the user's commands
 //! ```
 //!
-//! The guard adopts all orphans, so the processes of a test are exactly its descendants. It never uses a
-//! mount itself, because a frozen mount would keep it from cleaning up.
+//! The guard adopts all orphans, so the processes of a test are exactly its descendants. It leaves the files of
+//! the mounts to its children, because a frozen mount would keep it from cleaning up.
 //!
 //! Only `plumeria` uses this crate. It is no part of the API.
 #![doc(hidden)]

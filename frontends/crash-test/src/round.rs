@@ -2,7 +2,7 @@
 
 use std::{
     fs::File,
-    process::{Command, Stdio},
+    process::Command,
     time::{Duration, Instant},
 };
 
@@ -123,7 +123,12 @@ impl Player<'_> {
             self.command(self.options.commands.as_ref().map(|it| &*it.check), "check", 0)?;
         check.stdin(File::open(self.scratch.path("printed")).or_cannot("read the printed lines")?);
         let checked = self.run(cluster, &mut check, "check.log")?;
-        checked.map_err(|failure| workloads.blame.because(format!("the check {failure}")))
+        let cut = if self.round.hit_time_limit {
+            "--time-limit has cut the workload short, and "
+        } else {
+            ""
+        };
+        checked.map_err(|failure| workloads.blame.because(format!("{cut}the check {failure}")))
     }
 
     fn set_up(&mut self, cluster: &mut Cluster<'_>) -> Step {
@@ -132,9 +137,9 @@ impl Player<'_> {
             return Ok(());
         };
         (self.announce)("setting up");
-        let ran = self.run(cluster, &mut self.in_mount(0, &shell(script)), "set-up.log")?;
+        let ran = self.run(cluster, &mut self.in_mount(0, &shell(script))?, "set-up.log")?;
         ran.map_err(|it| Verdict::FailedWithoutFault.because(format!("the set-up command {it}")))?;
-        cluster.kill_commands()?;
+        cluster.kill_commands(&[])?;
         cluster.sync(MOUNTS[0])
     }
 
@@ -190,7 +195,7 @@ impl Player<'_> {
             Fault::KillMount => {
                 cluster.freeze(first);
                 workloads.kill(cluster.children, 1)?;
-                cluster.kill_mount(first)
+                cluster.kill_mount(first, &workloads.survivors())
             }
             Fault::FreezeMount => {
                 workloads.excuse_first();
@@ -231,19 +236,19 @@ impl Player<'_> {
             Some(script) => shell(script),
             None => helpers::command(built_in)?,
         };
-        Ok(self.in_mount(mount, &program))
+        self.in_mount(mount, &program)
     }
 
-    /// Runs `program` in the root of a mount. A shell changes the directory, because `spawn` would wait for that.
-    fn in_mount(&self, mount: usize, program: &Command) -> Command {
-        let mut command = shell(r#"cd -- "$0" && exec "$@""#);
+    /// Runs `program` in the root of a mount.
+    fn in_mount(&self, mount: usize, program: &Command) -> Step<Command> {
+        let mut command = helpers::command("enter")?;
         command
             .arg(self.scratch.path(MOUNTS[mount]))
             .arg(program.get_program())
             .args(program.get_args());
-        command.env("PLUMERIA_CLUSTER", self.scratch.data()).stdin(Stdio::null());
+        command.env("PLUMERIA_CLUSTER", self.scratch.data());
         command.env(helpers::MOUNT_ENV, (mount + 1).to_string());
-        command
+        Ok(command)
     }
 }
 

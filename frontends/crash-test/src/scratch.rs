@@ -133,3 +133,12 @@ pub(crate) fn detach(point: &Path) -> Step {
     });
     unmounted.or_cannot(format_args!("unmount {}", point.display()))
 }
+
+/// Removes what the user's commands have mounted inside the mount at `point`, which would keep it busy.
+pub(crate) fn detach_below(point: &Path) {
+    for mounted in fuse::mounts().unwrap_or_default().iter().rev() {
+        if mounted.path.starts_with(point) && mounted.path != point {
+            let _ = fuse::unmount(&mounted.path, true);
+        }
+    }
+}

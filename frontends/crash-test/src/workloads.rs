@@ -148,6 +148,11 @@ impl Workloads {
         self.all[0].is_excused = true;
     }
 
+    /// The processes of the workloads that no fault has hit.
+    pub(crate) fn survivors(&self) -> Vec<u32> {
+        self.all.iter().filter(|it| !it.is_excused).map(|it| it.id).collect()
+    }
+
     /// Ends the first `count` workloads. What they have printed so far counts, but nothing later.
     pub(crate) fn kill(&mut self, children: &mut Children, count: usize) -> Step {
         self.all.iter().take(count).for_each(|workload| children.kill_group(workload.id));
