@@ -77,9 +77,10 @@ impl Children {
 
     /// Kills all descendants outside the trees of `spared`, and waits for their exits.
     pub(crate) fn kill_all(&mut self, spared: &[u32]) -> Step {
-        descendants::kill_all(spared);
         let mut left = Vec::new();
         launch::wait(EXIT_TIMEOUT, || {
+            // A spared process may exit meanwhile, and leave orphans.
+            descendants::kill_all(spared);
             self.reap();
             left = descendants::list(spared);
             left.is_empty()

@@ -137,7 +137,10 @@ impl<'a> Cluster<'a> {
         let daemon = self.process(&pid_name)?;
         self.children.adopt(daemon);
         self.mounts.insert(name, Mount { daemon, was_frozen: false });
-        Ok(())
+        // Until the kernel has the root's attributes, another mount's change of the root can make a call fail
+        // (`docs/reference/known-issues.md`). The workload must not be blamed for that.
+        let mut stat = helpers::command("stat")?;
+        self.run("the first call on a mount", stat.arg(self.scratch.path(name)), self.timeout())
     }
 
     pub(crate) fn sync(&mut self, name: &str) -> Step {

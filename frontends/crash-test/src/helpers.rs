@@ -31,6 +31,7 @@ pub fn run(name: &str, words: &[OsString]) -> io::Result<()> {
         ("enter", [dir, program, arguments @ ..]) => {
             std::process::exit(keep_tree(Command::new(program).args(arguments).current_dir(dir))?)
         }
+        ("stat", [path]) => fs::metadata(path).map(drop),
         ("walk", [top]) => walk(top.as_ref()),
         ("workload", []) => {
             let mount = std::env::var(MOUNT_ENV).ok().and_then(|number| number.parse().ok());
