@@ -30,7 +30,7 @@ const QUOTED_BYTES: u64 = 1000;
 const QUOTED_LINES: usize = 5;
 
 /// The children whose exits matter. An ID cannot be reused before [`Self::reap`] has recorded the exit, so no
-/// signal reaches a stranger.
+/// signal reaches an unrelated process.
 #[derive(Default)]
 pub(crate) struct Children(BTreeMap<u32, Option<ExitStatus>>);
 

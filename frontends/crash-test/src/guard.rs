@@ -51,7 +51,7 @@ pub async fn supervise(
     let mut shutdown = Shutdown::listen()?;
     descendants::adopt_orphans().or_fail(Kind::Unreachable, || "cannot watch processes".into())?;
     // A shell that has become this process may have left it children.
-    let strangers = descendants::list(&[]);
+    let inherited = descendants::list(&[]);
     let cannot =
         || format!("cannot create a directory in {}: choose another with --dir", parent.display());
     let scratch = Scratch::create(parent, world.rng().next_u64() as u32)
@@ -83,7 +83,7 @@ pub async fn supervise(
         Err(error) => format!("cannot run the test's process: {error}"),
     };
     let cleaned =
-        scratch.shut_down(&mut Children::default(), &strangers).and_then(|()| scratch.remove());
+        scratch.shut_down(&mut Children::default(), &inherited).and_then(|()| scratch.remove());
     let rest = cleaned.err().map(|stop| format!("; {}", stop.reason)).unwrap_or_default();
     Err(Failure::new(Kind::Unreachable, cause + &rest))
 }
