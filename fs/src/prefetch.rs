@@ -106,7 +106,7 @@ impl Prefetcher {
         }
         let ino = found.ino;
         let window =
-            self.ctx.state.lock().prefetch.entry_locks.record(ino, self.ctx.world.clock.now());
+            self.ctx.state.lock().prefetch.record_entry_miss(ino, mode, self.ctx.world.clock.now());
         if window == 1 {
             return;
         }
@@ -124,7 +124,7 @@ impl Prefetcher {
         let remaining = window - nearby.len();
         let is_short_removal = mode == Mode::Exclusive && window < LONG_REMOVAL;
         let gaps = if is_short_removal { Gaps::Leave } else { Gaps::Take };
-        if self.fetch_spans(&nearby, mode, 1, gaps).await.is_ok() {
+        if self.fetch_entries(&nearby, mode, 1, gaps).await.is_ok() {
             self.prefetch_tree(found.dir, mode, remaining, gaps).await;
         }
     }
@@ -143,7 +143,8 @@ impl Prefetcher {
         if !state.open_files.is_open(ino) {
             return None;
         }
-        let window = state.prefetch.open_file_locks.record(ino, self.ctx.world.clock.now());
+        let window =
+            state.prefetch.open_file_locks.of(mode).record(ino, self.ctx.world.clock.now());
         if window == 1 {
             return None;
         }
@@ -173,8 +174,8 @@ impl Prefetcher {
             self.request_free_locks(entries, Mode::Shared).await?;
             return self.load_locked(entries.to_vec()).await;
         }
-        let window =
-            self.ctx.state.lock().prefetch.entry_locks.record(dir, self.ctx.world.clock.now());
+        let now = self.ctx.world.clock.now();
+        let window = self.ctx.state.lock().prefetch.record_entry_miss(dir, Mode::Shared, now);
         if let Some(first) =
             self.missing_inodes(entries, Mode::Shared).first().filter(|_| window > 1)
         {
@@ -217,7 +218,7 @@ impl Prefetcher {
                 let mut missing = self.missing_inodes(&level, mode);
                 missing.truncate(remaining);
                 remaining -= missing.len();
-                self.fetch_spans(&missing, mode, MIN_CONTENDED_SPAN, gaps).await?;
+                self.fetch_entries(&missing, mode, MIN_CONTENDED_SPAN, gaps).await?;
             }
             let parent = self.ctx.state.lock().cache.inode(top).map(|cached| cached.inode.parent);
             match parent {
@@ -226,6 +227,33 @@ impl Prefetcher {
             }
         }
         Ok(())
+    }
+
+    /// Fetches entries that a walk may use next. The mount gives their exclusive locks up again if the
+    /// walk does not use them.
+    async fn fetch_entries(
+        &self,
+        inos: &[InodeNo],
+        mode: Mode,
+        min_span: u64,
+        gaps: Gaps,
+    ) -> Result<(), Error> {
+        if mode == Mode::Shared {
+            return self.fetch_spans(inos, mode, min_span, gaps).await;
+        }
+        let mut inos = inos.to_vec();
+        {
+            let state = self.ctx.state.lock();
+            inos.retain(|ino| !state.open_files.is_open(*ino));
+        }
+        let is_new = |ino: &InodeNo| self.ctx.locks.held(ino.lock(), mode).is_none();
+        let new: Vec<InodeNo> = inos.iter().copied().filter(is_new).collect();
+        let record =
+            || self.ctx.state.lock().prefetch.upgrades.on_batch(&new, self.ctx.world.clock.now());
+        record();
+        let fetched = self.fetch_spans(&inos, mode, min_span, gaps).await;
+        record();
+        fetched
     }
 
     /// Up to about `limit` entries of those of `dirs` that are cached directories.

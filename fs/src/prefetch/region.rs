@@ -18,7 +18,7 @@ impl Prefetcher {
     pub(super) async fn prefetch_region(&self, ino: InodeNo) {
         let fits =
             self.ctx.config.cache_bytes >= MIN_CACHE_RATIO * PAGE_COST * u64::from(REGION_INODES);
-        if !fits || !self.ctx.state.lock().prefetch.entry_locks.enter_region(ino) {
+        if !fits || !self.ctx.state.lock().prefetch.entry_locks.of(Mode::Shared).enter_region(ino) {
             return;
         }
         let first = ino.index() / REGION_INODES * REGION_INODES;

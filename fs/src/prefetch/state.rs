@@ -6,6 +6,7 @@ mod upgrades;
 
 use std::{collections::BTreeSet, time::Duration};
 
+use lockservice::Mode;
 use world::Time;
 
 use self::{debt::Debt, random_reads::RandomReads, upgrades::Upgrades};
@@ -24,10 +25,10 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(crate) struct Prefetch {
     /// Missing locks of inodes that were found in a directory.
-    pub entry_locks: MissTracker,
+    pub entry_locks: LockMisses,
     /// Missing locks of open files.
-    pub open_file_locks: MissTracker,
-    /// Shared locks that a change needs exclusively.
+    pub open_file_locks: LockMisses,
+    /// The exclusive locks that a walk has taken in batches.
     pub upgrades: Upgrades,
     /// Inodes and directory pages that were not cached.
     pub metadata: MissTracker,
@@ -36,6 +37,39 @@ pub(crate) struct Prefetch {
     pub small_file_debt: Debt,
     /// Single pages that were not cached.
     pub random_reads: RandomReads,
+}
+
+impl Prefetch {
+    /// Records a miss of the lock of a directory entry, and returns the size of its batch. The walk's credit
+    /// limits an exclusive batch, which does not spend it: a tree's directories must be locked before its files.
+    pub(crate) fn record_entry_miss(&mut self, ino: InodeNo, mode: Mode, now: Time) -> usize {
+        let size = self.entry_locks.of(mode).record(ino, now);
+        match mode {
+            Mode::Shared => size,
+            Mode::Exclusive => size.min(1 + self.upgrades.on_miss(ino, now)),
+        }
+    }
+}
+
+/// A tracker for each lock mode. Reads do not show that a program will change the next files.
+#[derive(Default)]
+pub(crate) struct LockMisses {
+    shared: MissTracker,
+    exclusive: MissTracker,
+}
+
+impl LockMisses {
+    pub(crate) const fn of(&mut self, mode: Mode) -> &mut MissTracker {
+        match mode {
+            Mode::Shared => &mut self.shared,
+            Mode::Exclusive => &mut self.exclusive,
+        }
+    }
+
+    pub(crate) fn reset(&mut self) {
+        self.shared.reset();
+        self.exclusive.reset();
+    }
 }
 
 /// The inodes with a recent miss.

@@ -44,6 +44,10 @@ async fn chmod(mount: &Mount, file: InodeNo) {
     mount.fs.setattr(file, set).await.unwrap();
 }
 
+fn count_exclusive(mount: &Mount, inos: &[InodeNo]) -> usize {
+    inos.iter().filter(|ino| mount.clerk.held(ino.lock(), Mode::Exclusive).is_some()).count()
+}
+
 #[test]
 fn locks_move_in_batches() {
     for (width, links) in [(5, false), (50, false), (50, true), (FILES, false)] {
@@ -183,9 +187,7 @@ fn walk_keeps_only_the_locks_that_it_used() {
         for file in changed {
             chmod(&walker, *file).await;
         }
-        let taken = |inos: &[InodeNo]| {
-            inos.iter().filter(|it| walker.clerk.held(it.lock(), Mode::Exclusive).is_some()).count()
-        };
+        let taken = |inos: &[InodeNo]| count_exclusive(&walker, inos);
         assert!(taken(others) > 0);
         assert_eq!(taken(&[ROOT]), 0);
         world.clock.sleep(Duration::from_secs(5)).await;
@@ -221,12 +223,83 @@ fn small_exclusive_batches_take_no_lock_of_a_file_between_theirs() {
                     changer.fs.write(*file, 0, "new".into()).await.unwrap();
                 }
             }
-            let taken = |inos: &[InodeNo]| {
-                let held = inos.iter().map(|it| changer.clerk.held(it.lock(), Mode::Exclusive));
-                held.flatten().count()
-            };
+            let taken = |inos: &[InodeNo]| count_exclusive(&changer, inos);
             assert!(taken(&files[5..]) > 0, "no batch, with removals: {removes}");
             assert_eq!(taken(&between), 0, "with removals: {removes}");
+        });
+    }
+}
+
+#[test]
+fn reads_earn_no_exclusive_batch() {
+    simulate(|world| async move {
+        let mut taken = Vec::new();
+        for change in ["create", "unlink", "write"] {
+            let (volume, creator, directories) = tree(&world, 50).await;
+            let mut others = directories[1..].to_vec();
+            for dir in &directories {
+                others.extend(files_in(&creator, *dir).await);
+            }
+            let changer = volume.mount_without_loans().await;
+            let top = changer.find(ROOT, "top").await.unwrap().attributes.ino;
+            changer.fs.readdir(top, 0, 100, true).await.unwrap();
+            let dir = directories[0];
+            let mut opened = Vec::new();
+            for name in 0..50 {
+                opened.push(changer.find(dir, &name.to_string()).await.unwrap().attributes.ino);
+            }
+            if change == "write" {
+                for file in &opened {
+                    changer.fs.open(*file, true).await.unwrap();
+                }
+                for file in &opened {
+                    chmod(&creator, *file).await;
+                }
+                for file in &opened {
+                    changer.fs.read(*file, 0, 4).await.unwrap();
+                }
+            }
+            match change {
+                "create" => drop(changer.file(dir, "new", b"").await),
+                "unlink" => changer.fs.unlink(dir, b"48").await.unwrap(),
+                _ => changer.fs.write(opened[48], 0, "new".into()).await.unwrap(),
+            }
+            others.retain(|ino| *ino != opened[48]);
+            taken.push(count_exclusive(&changer, &others));
+        }
+        assert_eq!(taken, [0, 0, 0]);
+    });
+}
+
+/// A longer walk also takes the locks between its files, and keeps those.
+#[test]
+fn few_changes_of_entries_keep_only_the_locks_that_they_used() {
+    for removes in [false, true] {
+        simulate(|world| async move {
+            let (volume, creator, directories) = tree(&world, 10).await;
+            let mut all = directories.clone();
+            for dir in &directories {
+                all.extend(files_in(&creator, *dir).await);
+            }
+            let changer = volume.mount_without_loans().await;
+            let top = changer.find(ROOT, "top").await.unwrap().attributes.ino;
+            let changes = 1 + usize::from(removes);
+            let mut used = 0;
+            for number in (0..100).step_by(9).take(12 / changes) {
+                let dir = changer.find(top, &number.to_string()).await.unwrap().attributes.ino;
+                let before = count_exclusive(&changer, &all);
+                match removes {
+                    true => changer.fs.unlink(dir, b"0").await.unwrap(),
+                    false => drop(changer.file(dir, "new", b"").await),
+                }
+                used += changes;
+                let taken = count_exclusive(&changer, &all) - before;
+                assert!(taken <= changes * 16 * used, "{taken} locks for {used} uses");
+            }
+            assert!(count_exclusive(&changer, &all) > used, "no batch");
+            world.clock.sleep(Duration::from_secs(5)).await;
+            let kept = count_exclusive(&changer, &all);
+            assert!(kept <= used, "{kept} locks for {used} uses, with removals: {removes}");
         });
     }
 }

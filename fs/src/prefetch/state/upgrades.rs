@@ -1,4 +1,5 @@
-//! Sizes the batches of exclusive locks for a walk that changes files by their inode numbers.
+//! Limits the batches of exclusive locks for a walk that changes files, and finds the locks that the
+//! walk has not used.
 //!
 //! Such a walk visits neighbouring files in any order, so a batch is not used up before the next miss.
 //! Instead, each lock that the walk uses earns credit for some more.
