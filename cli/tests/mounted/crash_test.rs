@@ -138,13 +138,21 @@ fn real_time_frozen_mount_that_has_only_read_loses_its_advisory_lock() {
 }
 
 #[test]
-fn real_time_mount_that_crashes_after_a_freeze_is_reported() {
-    // In the second round, the daemon is killed as soon as it runs again.
-    let run = "--run=daemon=$(cat $PLUMERIA_CLUSTER/run/mount-mnt.pid); cd $HERE; mkdir first && exit
-        is_frozen() { grep -q stopped /proc/$daemon/status; }
-        echo go; until is_frozen; do sleep 0.05; done; while is_frozen; do sleep 0.05; done; kill -9 $daemon";
+fn real_time_frozen_mount_that_crashes_is_reported() {
+    // In the second round, the frozen daemon is killed. After the thaw, it could exit by itself first.
+    let run =
+        "--run=daemon=$(cat $PLUMERIA_CLUSTER/run/mount-mnt.pid); cd $HERE; mkdir first && exit
+        echo go; until grep -q stopped /proc/$daemon/status; do sleep 0.05; done; kill -9 $daemon";
     let flags = ["--rounds=1", "--fault=freeze-mount", "--after=1", run, "--check=true"];
     Place::new().expect(&flags, 4, "a mount has crashed");
+}
+
+#[test]
+fn real_time_session_that_is_lost_without_a_fault_blames_no_command() {
+    // The watchdog stays stopped, because it would end the mount.
+    let run = "--run=daemon=$(cat $PLUMERIA_CLUSTER/run/mount-mnt.pid); echo text >file; cd ..
+        kill -STOP $(pgrep -P $daemon) $daemon; ls spare >&2; kill -CONT $daemon";
+    Place::new().expect(&["--rounds=0", run, "--check=false"], 3, "has lost its session");
 }
 
 #[test]

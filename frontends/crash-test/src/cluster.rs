@@ -26,9 +26,13 @@ const LOG: &str = "plumeria.log";
 const SESSION_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The time for a dead daemon's last threads to exit. A live one stays if its mount has a copy elsewhere.
 const EXIT_GRACE: Duration = Duration::from_secs(2);
+/// States of a session, as `plumeria sessions` names them.
+const WITHIN_LEASE: &[&str] = &["live"];
+const UNEXPIRED: &[&str] = &["live", "silent"];
 
 struct Mount {
     daemon: u32,
+    session: u64,
     /// It may have lost its session or its kernel connection, so it need not unmount cleanly.
     was_frozen: bool,
 }
@@ -39,6 +43,8 @@ pub(crate) struct Cluster<'a> {
     options: &'a Options,
     /// Who is at fault if a step fails. Until the workload starts, that is probably this machine.
     pub(crate) blame: Verdict,
+    /// A mount that no fault has hit has lost its session, and with it the commands' unsynced changes.
+    pub(crate) has_lost_session: bool,
     /// The process `plumeria dev`.
     supervisor: Option<u32>,
     /// The process of each server, to notice one that has crashed by itself and was restarted.
@@ -61,6 +67,7 @@ impl<'a> Cluster<'a> {
             children,
             options,
             blame: Verdict::ToolFailed,
+            has_lost_session: false,
             supervisor: None,
             servers: BTreeMap::new(),
             mounts: BTreeMap::new(),
@@ -91,7 +98,7 @@ impl<'a> Cluster<'a> {
     }
 
     fn pid(&self, name: &str) -> Option<u32> {
-        launch::read_pid(&self.scratch.data().join(format!("run/{name}.pid")))
+        launch::read_pid(&self.scratch.process_file(name, "pid"))
     }
 
     /// The process of the cluster that has the pid file `name`.
@@ -132,11 +139,13 @@ impl<'a> Cluster<'a> {
     pub(crate) fn mount(&mut self, name: &'static str) -> Step {
         // An earlier mount of this name may have left the file, whose number may be another's by now.
         let pid_name = format!("mount-{name}");
-        let _ = fs::remove_file(self.scratch.data().join(format!("run/{pid_name}.pid")));
+        let _ = fs::remove_file(self.scratch.process_file(&pid_name, "pid"));
         self.plumeria("mount", &[&self.scratch.data(), &self.scratch.path(name), &"--detach"])?;
         let daemon = self.process(&pid_name)?;
         self.children.adopt(daemon);
-        self.mounts.insert(name, Mount { daemon, was_frozen: false });
+        let newest = self.sessions(UNEXPIRED)?.pop_last();
+        let session = newest.ok_or_else(|| self.blame.because("a new mount has no session"))?;
+        self.mounts.insert(name, Mount { daemon, session, was_frozen: false });
         // Until the kernel has the root's attributes, another mount's change of the root can make a call fail
         // (`docs/reference/known-issues.md`). The workload must not be blamed for that.
         let mut stat = helpers::command("stat")?;
@@ -157,7 +166,10 @@ impl<'a> Cluster<'a> {
     /// Ends the commands, and unmounts the mounts that they have used.
     pub(crate) fn unmount_all(&mut self) -> Step {
         self.kill_commands(&[])?;
-        while let Some((&name, &Mount { daemon, was_frozen })) = self.mounts.first_key_value() {
+        while let Some((&name, &Mount { daemon, session, was_frozen })) =
+            self.mounts.first_key_value()
+        {
+            self.has_lost_session |= !was_frozen && !self.sessions(UNEXPIRED)?.contains(&session);
             let point = self.scratch.path(name);
             scratch::detach_below(&point);
             let unmounted = match self.children.exit_of(daemon) {
@@ -167,7 +179,7 @@ impl<'a> Cluster<'a> {
             self.children.wait_until(EXIT_GRACE, |children| children.exit_of(daemon).is_some())?;
             // A daemon exits by itself if its watchdog has cut it off, but a signal means a crash.
             if let Some(status) = self.children.exit_of(daemon).filter(|it| it.code().is_none()) {
-                let log = self.scratch.data().join(format!("run/mount-{name}.log"));
+                let log = self.scratch.process_file(&format!("mount-{name}"), "log");
                 let reason = format!("a mount has crashed ({status}){}", children::quote(&log));
                 return Err(self.blame.because(reason));
             }
@@ -190,15 +202,16 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// The sessions of the mounts whose leases have not ended.
-    fn live_sessions(&mut self) -> Step<BTreeSet<u64>> {
+    /// The sessions of mounts that are in one of `states`.
+    fn sessions(&mut self, states: &[&str]) -> Step<BTreeSet<u64>> {
         self.plumeria("sessions", &[&self.scratch.data(), &"--json"])?;
         let text = fs::read_to_string(self.scratch.path(LOG)).or_cannot("read the sessions")?;
         let report: Value = serde_json::from_str(text.lines().last().unwrap_or_default())
             .or_cannot("read the sessions")?;
         let rows = report["sessions"].as_array().into_iter().flatten();
-        let live = rows.filter(|row| row["kind"] == "mount" && row["state"] == "live");
-        Ok(live.filter_map(|row| row["session"].as_u64()).collect())
+        let wanted = rows
+            .filter(|row| row["kind"] == "mount" && states.iter().any(|it| row["state"] == *it));
+        Ok(wanted.filter_map(|row| row["session"].as_u64()).collect())
     }
 
     /// Freezes a mount until its lease has ended and another mount has taken every file.
@@ -206,7 +219,7 @@ impl<'a> Cluster<'a> {
     /// The walk alone would not wait for a mount that has only read, and that may hold an advisory lock.
     pub(crate) fn freeze_beyond_lease(&mut self, name: &str) -> Step {
         self.freeze(name);
-        let before = self.live_sessions()?;
+        let before = self.sessions(WITHIN_LEASE)?;
         let started = Instant::now();
         // On a very slow machine, the lease may have ended before the first look.
         let mut has_ended = before.len() <= self.mounts.len();
@@ -215,7 +228,7 @@ impl<'a> Cluster<'a> {
                 return Err(self.blame.because("the lease of the frozen mount has not ended"));
             }
             self.children.wait_until(SESSION_POLL_INTERVAL, |_| false)?;
-            has_ended = !self.live_sessions()?.is_superset(&before);
+            has_ended = !self.sessions(WITHIN_LEASE)?.is_superset(&before);
         }
         let mut walk = helpers::command("walk")?;
         walk.arg(self.scratch.path(SPARE));
@@ -242,7 +255,7 @@ impl<'a> Cluster<'a> {
         self.check_servers()?;
         let old = self.process(server)?;
         launch::signal(old, Signal::KILL);
-        let file = self.scratch.data().join(format!("run/{server}.pid"));
+        let file = self.scratch.process_file(server, "pid");
         let is_replaced = |_: &mut Children| launch::read_pid(&file).is_some_and(|id| id != old);
         self.children.wait_until(self.timeout(), is_replaced)?;
         self.servers.insert(server, self.process(server)?);
@@ -263,7 +276,7 @@ impl<'a> Cluster<'a> {
         let has_ended =
             |(name, id): &(&&str, &u32)| self.pid(name) != Some(**id) || !launch::is_alive(**id);
         let Some((name, _)) = self.servers.iter().find(has_ended) else { return Ok(()) };
-        let log = self.scratch.data().join(format!("run/{name}.log"));
+        let log = self.scratch.process_file(name, "log");
         Err(self.blame.because(format!("{name} has ended by itself: see {}", log.display())))
     }
 

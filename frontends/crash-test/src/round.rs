@@ -19,6 +19,8 @@ use crate::{
 
 /// With less free space, the block servers refuse writes, so no failure can be trusted.
 const MIN_FREE_BYTES: u64 = 512 << 20;
+const LOST_SESSION: &str =
+    "a mount has lost its session without a fault: on an overloaded machine, raise --lease";
 
 /// What has happened in a round.
 pub struct Round {
@@ -81,7 +83,14 @@ impl Player<'_> {
                     (self.announce)("running fsck");
                     cluster.verify()?;
                 }
-                tested
+                tested.map_err(|stop| {
+                    match cluster.has_lost_session && stop.verdict.blames_commands() {
+                        true => {
+                            Verdict::ToolFailed.because(format!("{LOST_SESSION}; {}", stop.reason))
+                        }
+                        false => stop,
+                    }
+                })
             });
         played.map_err(|stop| self.correct(stop))
     }

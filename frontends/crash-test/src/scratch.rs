@@ -42,6 +42,11 @@ impl Scratch {
         self.path("data")
     }
 
+    /// The `pid` or `log` file of one of the cluster's processes.
+    pub(crate) fn process_file(&self, name: &str, extension: &str) -> PathBuf {
+        self.data().join(format!("run/{name}.{extension}"))
+    }
+
     /// Where the files of `server` are while its directory is a faulty disk.
     pub(crate) fn backing(&self, server: &str) -> PathBuf {
         self.path("disks").join(server)
