@@ -105,9 +105,9 @@ impl Prefetcher {
             return;
         }
         let ino = found.ino;
-        let window =
+        let batch_size =
             self.ctx.state.lock().prefetch.record_entry_miss(ino, mode, self.ctx.world.clock.now());
-        if window == 1 {
+        if batch_size == 1 {
             return;
         }
         if mode == Mode::Shared {
@@ -120,9 +120,9 @@ impl Prefetcher {
         nearby = self.missing_inodes(&nearby, mode);
         nearby.sort_unstable_by_key(|other| (other.0.abs_diff(ino.0), *other));
         nearby.dedup();
-        nearby.truncate(window);
-        let remaining = window - nearby.len();
-        let is_short_removal = mode == Mode::Exclusive && window < LONG_REMOVAL;
+        nearby.truncate(batch_size);
+        let remaining = batch_size - nearby.len();
+        let is_short_removal = mode == Mode::Exclusive && batch_size < LONG_REMOVAL;
         let gaps = if is_short_removal { Gaps::Leave } else { Gaps::Take };
         if self.fetch_entries(&nearby, mode, 1, gaps).await.is_ok() {
             self.prefetch_tree(found.dir, mode, remaining, gaps).await;
@@ -143,17 +143,17 @@ impl Prefetcher {
         if !state.open_files.is_open(ino) {
             return None;
         }
-        let window =
+        let batch_size =
             state.prefetch.open_file_locks.of(mode).record(ino, self.ctx.world.clock.now());
-        if window == 1 {
+        if batch_size == 1 {
             return None;
         }
-        let after = state.open_files.open_in(ino..).take(window);
-        let before = state.open_files.open_in(..ino).rev().take(window);
+        let after = state.open_files.open_in(ino..).take(batch_size);
+        let before = state.open_files.open_in(..ino).rev().take(batch_size);
         let is_missing = |other: &InodeNo| self.ctx.locks.held(other.lock(), mode).is_none();
         let mut files: Vec<InodeNo> = after.chain(before).filter(is_missing).collect();
         files.sort_unstable_by_key(|other| (other.0.abs_diff(ino.0), *other));
-        files.truncate(window);
+        files.truncate(batch_size);
         Some(files)
     }
 
@@ -164,7 +164,7 @@ impl Prefetcher {
     }
 
     /// Fetches the `entries` of a listing of `dir`. Also prefetches the surrounding tree, with a
-    /// window that grows with each such directory.
+    /// batch size that grows with each such directory.
     pub(crate) async fn fetch_listing(
         &self,
         dir: InodeNo,
@@ -175,9 +175,9 @@ impl Prefetcher {
             return self.load_locked(entries.to_vec()).await;
         }
         let now = self.ctx.world.clock.now();
-        let window = self.ctx.state.lock().prefetch.record_entry_miss(dir, Mode::Shared, now);
+        let batch_size = self.ctx.state.lock().prefetch.record_entry_miss(dir, Mode::Shared, now);
         if let Some(first) =
-            self.missing_inodes(entries, Mode::Shared).first().filter(|_| window > 1)
+            self.missing_inodes(entries, Mode::Shared).first().filter(|_| batch_size > 1)
         {
             self.prefetch_region(*first).await;
             if self.missing_inodes(entries, Mode::Shared).is_empty() {
@@ -185,8 +185,8 @@ impl Prefetcher {
             }
         }
         self.fetch_inodes(entries, Mode::Shared).await?;
-        if window > 1 {
-            self.prefetch_tree(dir, Mode::Shared, window, Gaps::Take).await;
+        if batch_size > 1 {
+            self.prefetch_tree(dir, Mode::Shared, batch_size, Gaps::Take).await;
         }
         Ok(())
     }

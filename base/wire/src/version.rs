@@ -80,23 +80,23 @@ impl Versions {
 mod tests {
     use super::*;
 
-    fn window(oldest: u16, newest: u16) -> Versions {
+    fn versions(oldest: u16, newest: u16) -> Versions {
         Versions { oldest: Version(oldest), newest: Version(newest) }
     }
 
     #[test]
     fn common_is_newest_shared_version() {
-        assert_eq!(window(1, 2).common(window(2, 3)), Some(Version(2)));
-        assert_eq!(window(1, 5).common(window(2, 3)), Some(Version(3)));
-        assert_eq!(window(1, 1).common(window(2, 3)), None);
-        assert_eq!(window(2, 3).common(window(1, 1)), None);
+        assert_eq!(versions(1, 2).common(versions(2, 3)), Some(Version(2)));
+        assert_eq!(versions(1, 5).common(versions(2, 3)), Some(Version(3)));
+        assert_eq!(versions(1, 1).common(versions(2, 3)), None);
+        assert_eq!(versions(2, 3).common(versions(1, 1)), None);
         assert_eq!(VERSIONS.common(VERSIONS.next()), Some(VERSIONS.newest));
         assert_eq!(VERSIONS.common(VERSIONS.next().next()), None);
     }
 
     #[test]
     fn parse_accepts_only_valid_ranges() {
-        assert_eq!(Versions::parse(&window(3, 17).to_string()), Some(window(3, 17)));
+        assert_eq!(Versions::parse(&versions(3, 17).to_string()), Some(versions(3, 17)));
         for invalid in ["", "3", "3-", "-3", "4-3", "1-2-3", "1-70000"] {
             assert_eq!(Versions::parse(invalid), None, "{invalid}");
         }

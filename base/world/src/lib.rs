@@ -105,7 +105,7 @@ impl World {
         Until::new(&*self.clock, deadline, future)
     }
 
-    /// Marks a narrow race window, where a simulation may inject a delay. Does nothing in
+    /// Marks a place with a narrow race, where a simulation may inject a delay. Does nothing in
     /// production.
     pub async fn fault_point(&self, point: &'static str) {
         if let Some(time) = self.rng().fault_delay(point) {

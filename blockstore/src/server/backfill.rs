@@ -40,10 +40,10 @@ use crate::{
 
 /// Limit on concurrent backfills per head. With two, one compares lists while the other writes.
 const MAX_CONCURRENT_BACKFILLS: usize = 2;
-/// Limit on windows in flight per head. The joiner paces them to its disk.
-const MAX_WINDOWS: usize = 4;
+/// Limit on batches in flight per head. The joiner paces them to its disk.
+const MAX_BATCHES: usize = 4;
 /// Bytes read for a joiner at a time.
-const WINDOW_BYTES: usize = 1 << 20;
+const BATCH_BYTES: usize = 1 << 20;
 /// The minimum size that a block counts for, since each block is a separate write at the joiner.
 const MIN_BLOCK_COST: usize = 16 << 10;
 /// After this many rounds the joiner is added anyway, even if the chain changes faster than it is
@@ -62,8 +62,8 @@ pub(super) struct Backfills {
     count_permits: Semaphore,
     /// Permits to copy blocks to a joiner.
     copy_permits: Semaphore,
-    /// Permits for windows in flight.
-    window_permits: Semaphore,
+    /// Permits for batches in flight.
+    batch_permits: Semaphore,
     /// The rate limit in bytes per second. Zero means unlimited.
     rate: watch::Sender<u64>,
     /// When the rate limit allows the next block.
@@ -84,7 +84,7 @@ impl Backfills {
             few,
             count_permits: Semaphore::new(MAX_CONCURRENT_BACKFILLS),
             copy_permits: Semaphore::new(MAX_CONCURRENT_BACKFILLS),
-            window_permits: Semaphore::new(MAX_WINDOWS),
+            batch_permits: Semaphore::new(MAX_BATCHES),
             rate: watch::Sender::new(0),
             next_send: Mutex::default(),
         })
@@ -230,7 +230,7 @@ impl Backfills {
         Ok(())
     }
 
-    /// Sends the blocks in `plan`. Each window is read while the joiner writes the previous ones.
+    /// Sends the blocks in `plan`. Each batch is read while the joiner writes the previous ones.
     async fn send_blocks(
         &self,
         replica: &ChainReplica,
@@ -239,14 +239,14 @@ impl Backfills {
         members: &[Member],
         plan: &[Transfer],
     ) -> Result<(), Failed> {
-        let windows = stream::unfold(0, |from| async move {
+        let batches = stream::unfold(0, |from| async move {
             let rest = Some(&plan[from..]).filter(|rest| !rest.is_empty())?;
-            let permit = self.window_permits.acquire().await;
-            let local = self.read_window(rest).await;
+            let permit = self.batch_permits.acquire().await;
+            let local = self.read_batch(rest).await;
             let next = from + local.len();
             Some((Ok((permit, from, local)), next))
         });
-        let sent = windows.try_for_each_concurrent(None, |(permit, from, local)| async move {
+        let sent = batches.try_for_each_concurrent(None, |(permit, from, local)| async move {
             let send_block =
                 |(at, local)| self.send_block(replica, version, joiner, members, &plan[at], local);
             try_join_all((from..).zip(local).map(send_block)).await?;
@@ -269,18 +269,18 @@ impl Backfills {
         }
     }
 
-    /// Reads the local copies of one window from the start of `blocks`, sequentially. Missing and
+    /// Reads the local copies of one batch from the start of `blocks`, sequentially. Missing and
     /// damaged blocks are `None`.
-    async fn read_window(&self, blocks: &[Transfer]) -> Vec<Option<BlockContent>> {
+    async fn read_batch(&self, blocks: &[Transfer]) -> Vec<Option<BlockContent>> {
         let store = Arc::clone(&self.context.store);
         let blocks: Vec<BlockId> = blocks
             .iter()
-            .take(WINDOW_BYTES / MIN_BLOCK_COST)
+            .take(BATCH_BYTES / MIN_BLOCK_COST)
             .map(|transfer| transfer.block)
             .collect();
         let mut bytes = 0;
         let fetch = move |block| {
-            (bytes < WINDOW_BYTES).then(|| {
+            (bytes < BATCH_BYTES).then(|| {
                 let local =
                     store.fetch(block).ok().filter(|local| local.pages != 0 && local.lost == 0);
                 bytes += local

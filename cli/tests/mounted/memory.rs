@@ -135,21 +135,21 @@ fn huge_directory_stays_within_limit() {
 #[test]
 fn long_stream_stays_within_limit() {
     /// The MiB that are on disk at any one time.
-    const WINDOW_MIB: u64 = 256;
+    const PART_MIB: u64 = 256;
     let (cluster, mount) = small_cache_mount();
     let file = fs::File::create_new(cluster.path("mnt2/f")).unwrap();
     let mut read = vec![0; MIB as usize];
     let piece = |mib: u64| mib.to_le_bytes().repeat(MIB as usize / 8);
-    for first in (0..operations(2 * WINDOW_MIB)).step_by(WINDOW_MIB as usize) {
-        for mib in first..first + WINDOW_MIB {
+    for first in (0..operations(2 * PART_MIB)).step_by(PART_MIB as usize) {
+        for mib in first..first + PART_MIB {
             file.write_all_at(&piece(mib), mib * MIB).unwrap();
         }
-        for mib in first..first + WINDOW_MIB {
+        for mib in first..first + PART_MIB {
             file.read_exact_at(&mut read, mib * MIB).unwrap();
             assert!(read == piece(mib), "MiB {mib}");
         }
         let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-        fallocate(&file, punch, first * MIB, WINDOW_MIB * MIB).unwrap();
+        fallocate(&file, punch, first * MIB, PART_MIB * MIB).unwrap();
     }
     assert_peak_rss(mount, MAX_RSS);
 }

@@ -14,7 +14,7 @@ use crate::{
     meter::{Meter, Step},
     pack_reader::Spares,
     repository::Repository,
-    scan::{Scanned, Window},
+    scan::{IndexRange, Scanned},
     store::Object,
 };
 
@@ -125,9 +125,9 @@ impl Packs {
     ) -> Result<BTreeSet<u64>> {
         loop {
             let (mut damaged, mut incomplete) = (BTreeSet::new(), BTreeSet::new());
-            let window = Window::of(table);
-            meter.progress.begin(Step::Scan, window.len());
-            let mut indexes = window.scan(repository, Spares::IfNeeded);
+            let range = IndexRange::of(table);
+            meter.progress.begin(Step::Scan, range.len());
+            let mut indexes = range.scan(repository, Spares::IfNeeded);
             while let Some(scanned) = indexes.try_next().await? {
                 if !self.has_sound_chunk(&scanned) {
                     damaged.insert(scanned.chunk);

@@ -23,15 +23,15 @@ use crate::{
     task,
 };
 
-const MAX_WINDOW_INDEXES: usize = if cfg!(test) { 4 } else { 500_000 };
+const MAX_RANGE_INDEXES: usize = if cfg!(test) { 4 } else { 500_000 };
 /// The indexes that are fetched together. Those of one backup are adjacent, and share a request.
 const BATCH_INDEXES: usize = 32;
 const MAX_CONCURRENT_BATCHES: usize = 4;
 
 /// The distinct indexes of a range of chunks.
-pub(crate) struct Window {
+pub(crate) struct IndexRange {
     indexes: BTreeSet<(u64, Location)>,
-    /// The first chunk of the next window.
+    /// The first chunk of the next range.
     pub(crate) next: Option<u64>,
 }
 
@@ -46,37 +46,37 @@ pub(crate) struct Scanned {
     pub(crate) is_first: bool,
 }
 
-impl Window {
+impl IndexRange {
     /// All indexes of one table.
     pub(crate) fn of(table: &Table) -> Self {
         let indexes = table.chunks.iter().filter_map(|chunk| Some((chunk.number, chunk.index?)));
         Self { indexes: indexes.collect(), next: None }
     }
 
-    /// The window that begins with the chunk `start`.
+    /// The range that begins with the chunk `start`.
     pub(crate) async fn read(
         repository: &Repository,
         manifests: &[ManifestObject],
         start: u64,
     ) -> Result<Self> {
-        let mut window = Self { indexes: BTreeSet::new(), next: None };
+        let mut range = Self { indexes: BTreeSet::new(), next: None };
         for object in manifests {
             for chunk in repository.load(*object).await?.table.chunks {
                 if let Some(location) = chunk.index
-                    && (start..window.next.unwrap_or(u64::MAX)).contains(&chunk.number)
+                    && (start..range.next.unwrap_or(u64::MAX)).contains(&chunk.number)
                 {
-                    window.insert(chunk.number, location);
+                    range.insert(chunk.number, location);
                 }
             }
         }
-        Ok(window)
+        Ok(range)
     }
 
     fn insert(&mut self, chunk: u64, location: Location) {
         self.indexes.insert((chunk, location));
         let number = |entry: Option<&(u64, Location)>| entry.map(|(chunk, _)| *chunk);
         let last = number(self.indexes.last());
-        if self.indexes.len() > MAX_WINDOW_INDEXES && number(self.indexes.first()) != last {
+        if self.indexes.len() > MAX_RANGE_INDEXES && number(self.indexes.first()) != last {
             self.next = last;
             while number(self.indexes.last()) == last {
                 self.indexes.pop_last();

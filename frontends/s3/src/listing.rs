@@ -16,7 +16,7 @@ use crate::{
     error::{Error, Result},
     key::is_usable,
     limits::MAX_KEY_BYTES,
-    names::{NameCache, Window},
+    names::{NameCache, NameRange},
     node::Node,
     object::Object,
 };
@@ -63,7 +63,7 @@ struct Level {
     directory: Arc<Node>,
     /// The start of all keys in the directory: empty, or with a slash at the end.
     path: String,
-    window: Option<Arc<Window>>,
+    range: Option<Arc<NameRange>>,
 }
 
 struct Walker<'a> {
@@ -136,7 +136,7 @@ impl Walker<'_> {
         {
             self.add(&directory, path.clone(), Item::Directory(Box::new(object)));
         }
-        self.levels.push(Level { directory, path, window: None });
+        self.levels.push(Level { directory, path, range: None });
         Ok(())
     }
 
@@ -161,11 +161,11 @@ impl Walker<'_> {
             None if self.from.as_slice() < level.path.as_bytes() => &[],
             None => return Ok(None),
         };
-        let window = match level.window.take().filter(|window| window.covers(rest)) {
-            Some(window) => window,
-            None => self.names.window(&level.directory, rest).await?,
+        let range = match level.range.take().filter(|range| range.covers(rest)) {
+            Some(range) => range,
+            None => self.names.range(&level.directory, rest).await?,
         };
-        let name = level.window.insert(window).first_from(rest);
+        let name = level.range.insert(range).first_from(rest);
         let entry = name.map(|name| (format!("{}{}", level.path, name.key), name.ino));
         Ok(entry.filter(|(key, _)| key.starts_with(&self.query.prefix)))
     }

@@ -16,17 +16,17 @@ use crate::{
     node::{Node, is_same_version},
 };
 
-/// The memory of one window. A larger directory is read again for each window.
-pub(crate) const MAX_WINDOW_BYTES: usize = 32 << 20;
-/// The memory of all cached windows.
+/// The memory of one range. A larger directory is read again for each range.
+pub(crate) const MAX_RANGE_BYTES: usize = 32 << 20;
+/// The memory of all cached ranges.
 const MAX_CACHED_BYTES: usize = 128 << 20;
-/// The large directories that are read at a time. Each needs the memory of up to two windows.
+/// The large directories that are read at a time. Each needs the memory of up to two ranges.
 const MAX_CONCURRENT_SCANS: usize = 4;
 /// A directory is large if one request returns this many entries.
 const MIN_LARGE_ENTRIES: usize = 1000;
-/// The memory of a name and of a window, apart from the text.
+/// The memory of a name and of a range, apart from the text.
 const NAME_OVERHEAD: usize = 40;
-const WINDOW_OVERHEAD: usize = 512;
+const RANGE_OVERHEAD: usize = 512;
 
 pub(crate) struct Name {
     /// The name, with a slash after that of a directory.
@@ -51,7 +51,7 @@ impl Name {
 }
 
 /// The sorted entries of one version of a directory, from some key on.
-pub(crate) struct Window {
+pub(crate) struct NameRange {
     version: Attributes,
     from: Vec<u8>,
     names: Vec<Name>,
@@ -60,7 +60,7 @@ pub(crate) struct Window {
     until: Option<Box<str>>,
 }
 
-impl Window {
+impl NameRange {
     /// Whether [`Self::first_from`] can answer for `key`.
     pub(crate) fn covers(&self, key: &[u8]) -> bool {
         self.from.as_slice() <= key && self.until.as_ref().is_none_or(|it| key <= it.as_bytes())
@@ -92,34 +92,34 @@ impl Window {
     }
 
     const fn cached_bytes(&self) -> usize {
-        self.bytes + self.from.len() + WINDOW_OVERHEAD
+        self.bytes + self.from.len() + RANGE_OVERHEAD
     }
 }
 
-/// The newest window of each directory. The least recently used one is evicted first.
+/// The newest range of each directory. The least recently used one is evicted first.
 #[derive(Default)]
-struct Windows {
-    by_directory: BTreeMap<InodeNo, (u64, Arc<Window>)>,
+struct NameRanges {
+    by_directory: BTreeMap<InodeNo, (u64, Arc<NameRange>)>,
     by_use: BTreeMap<u64, InodeNo>,
     uses: u64,
     bytes: usize,
 }
 
-impl Windows {
+impl NameRanges {
     fn remove(&mut self, directory: InodeNo) {
-        if let Some((used, window)) = self.by_directory.remove(&directory) {
+        if let Some((used, range)) = self.by_directory.remove(&directory) {
             self.by_use.remove(&used);
-            self.bytes -= window.cached_bytes();
+            self.bytes -= range.cached_bytes();
         }
     }
 
-    fn insert(&mut self, window: &Arc<Window>) {
-        let directory = window.version.ino;
+    fn insert(&mut self, range: &Arc<NameRange>) {
+        let directory = range.version.ino;
         self.remove(directory);
         self.uses += 1;
-        self.bytes += window.cached_bytes();
+        self.bytes += range.cached_bytes();
         self.by_use.insert(self.uses, directory);
-        self.by_directory.insert(directory, (self.uses, Arc::clone(window)));
+        self.by_directory.insert(directory, (self.uses, Arc::clone(range)));
         while self.bytes > MAX_CACHED_BYTES
             && let Some((_, oldest)) = self.by_use.pop_first()
         {
@@ -127,50 +127,50 @@ impl Windows {
         }
     }
 
-    fn get(&mut self, version: &Attributes, from: &[u8]) -> Option<Arc<Window>> {
-        let window = Arc::clone(&self.by_directory.get(&version.ino)?.1);
-        if !is_same_version(&window.version, version) || !window.covers(from) {
+    fn get(&mut self, version: &Attributes, from: &[u8]) -> Option<Arc<NameRange>> {
+        let range = Arc::clone(&self.by_directory.get(&version.ino)?.1);
+        if !is_same_version(&range.version, version) || !range.covers(from) {
             return None;
         }
-        self.insert(&window);
-        Some(window)
+        self.insert(&range);
+        Some(range)
     }
 }
 
 pub(crate) struct NameCache {
     world: World,
-    max_window_bytes: usize,
-    windows: Mutex<Windows>,
+    max_range_bytes: usize,
+    ranges: Mutex<NameRanges>,
     scans: Semaphore,
 }
 
 impl NameCache {
-    pub(crate) fn new(world: World, max_window_bytes: usize) -> Self {
+    pub(crate) fn new(world: World, max_range_bytes: usize) -> Self {
         let scans = Semaphore::new(MAX_CONCURRENT_SCANS);
-        Self { world, max_window_bytes, windows: Mutex::default(), scans }
+        Self { world, max_range_bytes, ranges: Mutex::default(), scans }
     }
 
-    /// A window that covers `from`, and is no older than the opening of `directory`.
-    pub(crate) async fn window(&self, directory: &Node, from: &[u8]) -> Result<Arc<Window>> {
-        let cached = self.windows.lock().get(&directory.attributes, from);
-        if let Some(window) = cached {
-            return Ok(window);
+    /// A range that covers `from`, and is no older than the opening of `directory`.
+    pub(crate) async fn range(&self, directory: &Node, from: &[u8]) -> Result<Arc<NameRange>> {
+        let cached = self.ranges.lock().get(&directory.attributes, from);
+        if let Some(range) = cached {
+            return Ok(range);
         }
-        let window = Arc::new(self.scan(directory, from).await?);
-        self.windows.lock().insert(&window);
-        Ok(window)
+        let range = Arc::new(self.scan(directory, from).await?);
+        self.ranges.lock().insert(&range);
+        Ok(range)
     }
 
-    /// The window gets the version from before the scan, so a concurrent change invalidates it.
-    async fn scan(&self, directory: &Node, from: &[u8]) -> Result<Window> {
-        let mut window = Window {
+    /// The range gets the version from before the scan, so a concurrent change invalidates it.
+    async fn scan(&self, directory: &Node, from: &[u8]) -> Result<NameRange> {
+        let mut range = NameRange {
             version: directory.attributes,
             from: from.to_vec(),
             names: Vec::new(),
             bytes: 0,
             until: None,
         };
-        let max_bytes = self.max_window_bytes;
+        let max_bytes = self.max_range_bytes;
         let mut permit = None;
         let mut cookie = 0;
         loop {
@@ -178,9 +178,9 @@ impl NameCache {
             if batch.is_empty() {
                 break;
             }
-            window.add(&batch);
-            if window.bytes > 2 * max_bytes {
-                window = self.world.blocking(move || window.sorted(max_bytes)).await;
+            range.add(&batch);
+            if range.bytes > 2 * max_bytes {
+                range = self.world.blocking(move || range.sorted(max_bytes)).await;
             }
             if batch.len() >= MIN_LARGE_ENTRIES {
                 if permit.is_none() {
@@ -191,8 +191,8 @@ impl NameCache {
             }
         }
         Ok(match permit {
-            Some(_permit) => self.world.blocking(move || window.sorted(max_bytes)).await,
-            None => window.sorted(max_bytes),
+            Some(_permit) => self.world.blocking(move || range.sorted(max_bytes)).await,
+            None => range.sorted(max_bytes),
         })
     }
 }

@@ -29,7 +29,7 @@ use crate::{
     headers::check_supported,
     identity::Identity,
     key::is_bucket_name,
-    names::{MAX_WINDOW_BYTES, NameCache},
+    names::{MAX_RANGE_BYTES, NameCache},
     node::Node,
     upload::Turns,
 };
@@ -84,7 +84,7 @@ impl Session {
     fn new(world: &World, fs: Arc<Fs>) -> Self {
         // Otherwise a GET would have to be journaled.
         fs.set_atime_updates(false);
-        Self { fs, names: Arc::new(NameCache::new(world.clone(), MAX_WINDOW_BYTES)) }
+        Self { fs, names: Arc::new(NameCache::new(world.clone(), MAX_RANGE_BYTES)) }
     }
 }
 

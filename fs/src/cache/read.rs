@@ -26,8 +26,8 @@ pub(crate) fn gather(
             None if cached.on_disk(page) => {
                 let last = (end - 1) / PAGE;
                 let sequential = cached.data.cursors.on_miss(&(offset..end)) || offset == 0;
-                let window = if sequential { MIN_READ_AHEAD } else { 0 };
-                return Err(Need::Data(ino, page, last - page + 1 + window).into());
+                let distance = if sequential { MIN_READ_AHEAD } else { 0 };
+                return Err(Need::Data(ino, page, last - page + 1 + distance).into());
             }
             None => Bytes::from_static(&ZEROS[..(PAGE - at % PAGE).min(end - at) as usize]),
         };

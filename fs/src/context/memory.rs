@@ -4,7 +4,7 @@ use blockstore::internal::Direction;
 use world::Time;
 
 use crate::{
-    cache::state::{Cache, read_ahead_limit::WindowLimit},
+    cache::state::{Cache, read_ahead_limit::DistanceLimit},
     context::Context,
     journal::state::MAX_UNCOMMITTED_BYTES,
     state::State,
@@ -57,7 +57,7 @@ impl Context {
         }
     }
 
-    pub(crate) fn read_ahead_limit(&self, cache: &Cache) -> WindowLimit {
+    pub(crate) fn read_ahead_limit(&self, cache: &Cache) -> DistanceLimit {
         cache.read_ahead_limit.pages(self.cache_capacity(), self.disk.flow(Direction::Read))
     }
 

@@ -171,16 +171,16 @@ pub(crate) async fn scan(
     if header.session != session {
         return Ok(None);
     }
-    let mut window = Window::new(disk, slot, header);
+    let mut buffer = StreamBuffer::new(disk, slot, header);
     let mut records = Vec::new();
     let mut at = header.tail;
     loop {
         let boundary = Lsn(at.0.next_multiple_of(SECTOR));
-        let mut found = window.record(session, at).await?;
+        let mut found = buffer.record(session, at).await?;
         if found.is_none() && boundary != at {
             // The previous record ended a commit, and the next commit starts at a sector boundary.
             at = boundary;
-            found = window.record(session, at).await?;
+            found = buffer.record(session, at).await?;
         }
         let Some((record, length)) = found else { return Ok(Some(records)) };
         records.push(record);
@@ -189,7 +189,7 @@ pub(crate) async fn scan(
 }
 
 /// A sliding buffer over the journal's stream.
-struct Window<'a> {
+struct StreamBuffer<'a> {
     disk: &'a Arc<dyn VirtualDisk>,
     start: Offset,
     header: JournalHeader,
@@ -198,7 +198,7 @@ struct Window<'a> {
     bytes: Vec<u8>,
 }
 
-impl<'a> Window<'a> {
+impl<'a> StreamBuffer<'a> {
     fn new(disk: &'a Arc<dyn VirtualDisk>, slot: u32, header: JournalHeader) -> Self {
         let start = Offset(journal_start(slot).0 + PAGE);
         let at = header.tail.0 / SECTOR * SECTOR;

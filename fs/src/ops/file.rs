@@ -13,7 +13,7 @@ use crate::{
         read::gather,
         state::{
             cursors::ReadAhead, entry::CachedInode, file_pages::bytes_of,
-            read_ahead_limit::WindowLimit,
+            read_ahead_limit::DistanceLimit,
         },
     },
     error::{Error, FileError},
@@ -160,7 +160,7 @@ impl Fs {
 fn read_ahead(
     cached: &mut CachedInode,
     bytes: Range<u64>,
-    limit: WindowLimit,
+    limit: DistanceLimit,
 ) -> Option<ReadAhead> {
     if bytes == (0..cached.size) {
         return None;

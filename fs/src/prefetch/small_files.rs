@@ -40,11 +40,11 @@ impl Prefetcher {
             return Vec::new();
         }
         let allowance = state.prefetch.small_file_debt.on_miss(cached.size, capacity, now);
-        let window = state.prefetch.small_files.record_nearby(ino, LARGEST_GROUP, now) as u64;
-        if window == 1 || allowance < cached.size {
+        let batch_size = state.prefetch.small_files.record_nearby(ino, LARGEST_GROUP, now) as u64;
+        if batch_size == 1 || allowance < cached.size {
             return Vec::new();
         }
-        let group = (FIRST_GROUP * (window / 2).pow(2)).min(LARGEST_GROUP);
+        let group = (FIRST_GROUP * (batch_size / 2).pow(2)).min(LARGEST_GROUP);
         let first = ino.0 / group * group;
         let range = InodeNo(first)..InodeNo(first + group);
         state.cache.unpack_in(range.clone(), FileType::Regular);

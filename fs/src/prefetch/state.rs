@@ -1,4 +1,4 @@
-//! Detects sequences of cache and lock misses, and sizes the prefetch window for them.
+//! Detects sequences of cache and lock misses, and sizes the prefetch batches for them.
 
 mod debt;
 pub(crate) mod random_reads;
@@ -18,7 +18,7 @@ pub(crate) const MAX_PREFETCH_INODES: usize = 1024;
 pub(crate) const REGION_INODES: u32 = 2048;
 /// This many misses in a row indicate a tree walk. Resolving one path causes fewer.
 const WALK_MISSES: usize = 6;
-/// A pause of this length between misses resets the window.
+/// A pause of this length between misses resets the batch size.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// One tracker for each kind of miss.
@@ -79,12 +79,12 @@ pub(crate) struct MissTracker {
     /// The regions that were prefetched for these misses, by segment and number.
     regions: BTreeSet<(SegmentNo, u32)>,
     last_miss: Option<Time>,
-    /// The window grows only after this many misses.
+    /// The batch size grows only after this many misses.
     pub threshold: usize,
 }
 
 impl MissTracker {
-    /// Resets the window after a revocation. When several mounts are active, prefetching would take
+    /// Resets the batch size after a revocation. When several mounts are active, prefetching would take
     /// locks that the others need.
     pub(crate) fn reset(&mut self) {
         self.missed.clear();
@@ -133,22 +133,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn window_doubles_for_each_new_inode() {
+    fn batch_size_doubles_for_each_new_inode() {
         let mut misses = MissTracker::default();
         let at = |ms| Time::ZERO + Duration::from_millis(ms);
-        let windows: Vec<usize> = (0..13).map(|i| misses.record(InodeNo(i), at(i * 900))).collect();
-        assert_eq!(windows[..5], [1, 2, 4, 8, 16]);
-        assert_eq!(windows[10..], [MAX_PREFETCH_INODES; 3]);
+        let batch_sizes: Vec<usize> =
+            (0..13).map(|i| misses.record(InodeNo(i), at(i * 900))).collect();
+        assert_eq!(batch_sizes[..5], [1, 2, 4, 8, 16]);
+        assert_eq!(batch_sizes[10..], [MAX_PREFETCH_INODES; 3]);
         assert_eq!(misses.record(InodeNo(7), at(12 * 900)), 1);
         assert_eq!(misses.record(InodeNo(13), at(12 * 900)), MAX_PREFETCH_INODES);
         assert_eq!(misses.record(InodeNo(14), at(12 * 900 + 1000)), 1);
     }
 
     #[test]
-    fn threshold_delays_the_window() {
+    fn threshold_delays_the_first_batch() {
         let mut misses = MissTracker { threshold: 2, ..MissTracker::default() };
-        let windows = [0, 1, 2, 3, 4].map(|ino| misses.record_nearby(InodeNo(ino), 64, Time::ZERO));
-        assert_eq!(windows, [1, 1, 1, 2, 4]);
+        let batch_sizes =
+            [0, 1, 2, 3, 4].map(|ino| misses.record_nearby(InodeNo(ino), 64, Time::ZERO));
+        assert_eq!(batch_sizes, [1, 1, 1, 2, 4]);
     }
 
     #[test]

@@ -17,10 +17,10 @@ use crate::{
     writeback::{Writeback, plan::Plan, state::intents::part_around},
 };
 
-/// A window ends after this many runs of free extents, or this many bytes. Recovery sends a request
-/// for each run and each chunk.
-const MAX_WINDOW_GAPS: usize = 8;
-const MAX_WINDOW_BYTES: u64 = 2 * CHUNK;
+/// An advance range ends after this many gaps of free extents, or this many bytes. Recovery sends a
+/// request for each gap and each chunk.
+const MAX_ADVANCE_RANGE_GAPS: usize = 8;
+const MAX_ADVANCE_RANGE_BYTES: u64 = 2 * CHUNK;
 
 impl Writeback {
     /// Writes the empty list, which shows a recovery that this session keeps one.
@@ -46,8 +46,8 @@ impl Writeback {
             parts.sort_by_key(|(extent, _)| extent.map());
             for of_bitmap in parts.chunk_by(|(one, _), (next, _)| one.map() == next.map()) {
                 let (extent, part) = &of_bitmap[of_bitmap.len() - 1];
-                let window = window_from(state, *extent, part);
-                state.intents.set_window(extent.map(), window);
+                let advance_range = advance_range_from(state, *extent, part);
+                state.intents.set_advance_range(extent.map(), advance_range);
             }
         }
         self.write_intents(false).await
@@ -55,7 +55,7 @@ impl Writeback {
 
     /// Drops the ranges that are no longer in use from the list on the disk.
     pub(crate) async fn trim_intents(&self) -> Result<(), Error> {
-        self.ctx.state.lock().intents.drop_idle_windows();
+        self.ctx.state.lock().intents.drop_idle_advance_ranges();
         self.write_intents(true).await
     }
 
@@ -89,14 +89,14 @@ impl Writeback {
 }
 
 /// The range from `part` of `extent` to the free extents that the allocator will take next.
-fn window_from(state: &State, extent: Extent, part: &Range<u64>) -> Range<u64> {
+fn advance_range_from(state: &State, extent: Extent, part: &Range<u64>) -> Range<u64> {
     let Some(Content::Bitmap(bitmap)) = state.cache.page(extent.map()).map(|page| &page.content)
     else {
         return part.clone();
     };
     let gaps = bitmap.gaps(class_slots(extent.class())).into_iter().map(|(_, end)| end);
-    let last = gaps.filter(|end| *end > extent.slot()).take(MAX_WINDOW_GAPS).last();
+    let last = gaps.filter(|end| *end > extent.slot()).take(MAX_ADVANCE_RANGE_GAPS).last();
     let slots = last.map_or(1, |end| end - extent.slot());
     let end = extent.address().0 + u64::from(slots) * extent.bytes();
-    part.start..end.min(part.end + MAX_WINDOW_BYTES)
+    part.start..end.min(part.end + MAX_ADVANCE_RANGE_BYTES)
 }

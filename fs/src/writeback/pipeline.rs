@@ -1,4 +1,4 @@
-//! Sends the writes of a job to the disk in windows, and flushes each window while the next one is
+//! Sends the writes of a job to the disk in batches, and flushes each batch while the next one is
 //! written. Servers acknowledge writes from memory, so only a flush shows real progress; each one
 //! is reported to the throttle, which admits writers.
 
@@ -15,7 +15,7 @@ use crate::{
     error::Error,
     writeback::{
         Writeback,
-        state::throttle::{MAX_WINDOW_PER_CHUNK, RELIABLE_SAMPLE},
+        state::throttle::{MAX_BATCH_PER_CHUNK, RELIABLE_SAMPLE},
     },
 };
 
@@ -109,35 +109,35 @@ impl Writeback {
         }
         let writes = interleave(writes);
         let mut rest = &writes[..];
-        let mut unflushed = self.write_window(&mut rest).await?;
+        let mut unflushed = self.write_batch(&mut rest).await?;
         while !rest.is_empty() {
-            let flush = self.flush_window(&mut progress, unflushed);
-            unflushed = try_join(flush, self.write_window(&mut rest)).await?.1;
+            let flush = self.flush_batch(&mut progress, unflushed);
+            unflushed = try_join(flush, self.write_batch(&mut rest)).await?.1;
         }
-        self.flush_window(&mut progress, unflushed).await
+        self.flush_batch(&mut progress, unflushed).await
     }
 
-    /// Takes one window from the front of `writes` and writes it. Returns its length.
-    async fn write_window(&self, writes: &mut &[&DiskWrite]) -> Result<u64, Error> {
+    /// Takes one batch from the front of `writes` and writes it. Returns its length.
+    async fn write_batch(&self, writes: &mut &[&DiskWrite]) -> Result<u64, Error> {
         let first = writes.iter().take(MAX_CONCURRENT_CHUNKS);
         let chunks = first.map(|(at, _)| at.0 / CHUNK).collect::<BTreeSet<_>>().len().max(1);
-        let size = self.ctx.state.lock().throttle.window(chunks as u64);
+        let size = self.ctx.state.lock().throttle.batch_size(chunks as u64);
         let (mut count, mut taken, mut by_chunk) = (0, 0, BTreeMap::<u64, u64>::new());
         while let Some(write) = writes.get(count).filter(|_| taken < size) {
             // The other chunks may have ended, and left their shares to this one.
             let in_chunk = by_chunk.entry(write.0.0 / CHUNK).or_default();
-            if *in_chunk >= MAX_WINDOW_PER_CHUNK {
+            if *in_chunk >= MAX_BATCH_PER_CHUNK {
                 break;
             }
             *in_chunk += length(write);
             taken += length(write);
             count += 1;
         }
-        let (window, rest) = writes.split_at(count);
+        let (batch, rest) = writes.split_at(count);
         *writes = rest;
         stream::iter((0..count).map(Ok))
             .try_for_each_concurrent(MAX_CONCURRENT_WRITES * chunks, |index| async move {
-                let (at, data) = window[index];
+                let (at, data) = batch[index];
                 self.ctx
                     .retry_io(|| self.ctx.disk.write(*at, data.clone(), Durability::Later))
                     .await
@@ -146,7 +146,7 @@ impl Writeback {
         Ok(taken)
     }
 
-    async fn flush_window(&self, progress: &mut Progress<'_>, length: u64) -> Result<(), Error> {
+    async fn flush_batch(&self, progress: &mut Progress<'_>, length: u64) -> Result<(), Error> {
         if !bug::is_enabled(Bug::ExposeUnflushed) {
             self.ctx.retry_io(|| self.ctx.disk.flush()).await?;
         }

@@ -48,5 +48,5 @@ mod stalled_chains;
 mod stalled_syncs;
 mod timeouts;
 mod truncations;
+mod write_batches;
 mod write_intents;
-mod write_window;

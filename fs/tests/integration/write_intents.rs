@@ -83,7 +83,7 @@ fn requests_after_a_crash_follow_what_was_in_flight() {
 fn recovery_clears_what_was_in_flight() {
     simulate(|world| async move {
         let (volume, mount) = fragmented(&world).await;
-        // Each round leaves the window of the round before, and `large` has several extents.
+        // Each round leaves the advance range of the round before, and `large` has several extents.
         for round in 0..3 {
             for i in 0..30 {
                 mount.file(ROOT, &format!("lost {round} {i}"), &[9; 4096]).await;

@@ -98,7 +98,7 @@ fn read_ahead_covers_a_long_latency() {
         for index in 0..128 {
             watch.time("read", reader.read(ino, index * MIB, MIB)).await;
         }
-        // A window of 8 MiB would need at least 15 round trips.
+        // A read-ahead distance of 8 MiB would need at least 15 round trips.
         let took = world.clock.now().since(began);
         assert!(took < 10 * DELAY, "{took:?}");
     });

@@ -18,9 +18,9 @@ use tracing_subscriber::{
     registry::LookupSpan,
 };
 
-/// A statement logs at most [`MESSAGES_PER_WINDOW`] messages in this time.
-const WINDOW: Duration = Duration::from_secs(60);
-const MESSAGES_PER_WINDOW: u64 = 30;
+/// A statement logs at most [`MESSAGES_PER_PERIOD`] messages in this time.
+const PERIOD: Duration = Duration::from_secs(60);
+const MESSAGES_PER_PERIOD: u64 = 30;
 
 /// What to do with a message.
 #[derive(Debug, PartialEq, Eq)]
@@ -34,21 +34,21 @@ enum Decision {
     Drop,
 }
 
-/// The messages of one statement in the current window.
-struct Window {
+/// The messages of one statement in the current period.
+struct Period {
     began: Instant,
     messages: u64,
 }
 
-impl Window {
+impl Period {
     fn admit(&mut self, now: Instant) -> Decision {
         let mut dropped = 0;
-        if now.duration_since(self.began) >= WINDOW {
-            dropped = self.messages.saturating_sub(MESSAGES_PER_WINDOW);
+        if now.duration_since(self.began) >= PERIOD {
+            dropped = self.messages.saturating_sub(MESSAGES_PER_PERIOD);
             *self = Self { began: now, messages: 0 };
         }
         self.messages += 1;
-        match self.messages.saturating_sub(MESSAGES_PER_WINDOW) {
+        match self.messages.saturating_sub(MESSAGES_PER_PERIOD) {
             0 => Decision::Write { dropped },
             1 => Decision::BeginDropping,
             _ => Decision::Drop,
@@ -61,12 +61,12 @@ pub(super) struct RateLimited<F> {
     format: F,
     is_json: bool,
     /// By the statement's name, which has its file and line.
-    windows: Mutex<BTreeMap<&'static str, Window>>,
+    periods: Mutex<BTreeMap<&'static str, Period>>,
 }
 
 impl<F> RateLimited<F> {
     pub(super) fn new(format: F, is_json: bool) -> Self {
-        Self { format, is_json, windows: Mutex::default() }
+        Self { format, is_json, periods: Mutex::default() }
     }
 
     /// Writes a line in the form of the others. A logger cannot log to itself.
@@ -99,8 +99,8 @@ where
         let decision = if *about.level() >= Level::DEBUG {
             Decision::Write { dropped: 0 }
         } else {
-            let mut windows = self.windows.lock();
-            windows.entry(about.name()).or_insert(Window { began: now, messages: 0 }).admit(now)
+            let mut periods = self.periods.lock();
+            periods.entry(about.name()).or_insert(Period { began: now, messages: 0 }).admit(now)
         };
         match decision {
             Decision::Drop => Ok(()),
@@ -125,13 +125,13 @@ mod tests {
     #[test]
     fn dropped_messages_are_announced_and_counted() {
         let began = Instant::now();
-        let mut window = Window { began, messages: 0 };
-        let decisions: Vec<_> = (0..100).map(|_| window.admit(began)).collect();
+        let mut period = Period { began, messages: 0 };
+        let decisions: Vec<_> = (0..100).map(|_| period.admit(began)).collect();
         let around_limit =
             [Decision::Write { dropped: 0 }, Decision::BeginDropping, Decision::Drop];
         assert_eq!(decisions[29..32], around_limit);
-        assert_eq!(window.admit(began + WINDOW), Decision::Write { dropped: 70 });
-        assert_eq!(window.admit(began + WINDOW), Decision::Write { dropped: 0 });
+        assert_eq!(period.admit(began + PERIOD), Decision::Write { dropped: 70 });
+        assert_eq!(period.admit(began + PERIOD), Decision::Write { dropped: 0 });
     }
 
     #[test]

@@ -26,7 +26,7 @@ use crate::{
     pack_writer::PackWriter,
     packs::Packs,
     repository::{Backup, ManifestObject, Repository},
-    scan::{Scanned, Window},
+    scan::{IndexRange, Scanned},
 };
 
 struct Repair<'a> {
@@ -149,10 +149,10 @@ impl Repair<'_> {
     async fn share_blocks(&mut self, manifests: &[ManifestObject]) -> Result<()> {
         let mut next = Some(0);
         while let Some(start) = next {
-            let window = Window::read(self.repository, manifests, start).await?;
-            next = window.next;
-            self.meter.progress.begin(Step::Scan, window.len());
-            let mut indexes = window.scan(self.repository, Spares::IfNeeded);
+            let range = IndexRange::read(self.repository, manifests, start).await?;
+            next = range.next;
+            self.meter.progress.begin(Step::Scan, range.len());
+            let mut indexes = range.scan(self.repository, Spares::IfNeeded);
             while let Some(scanned) = indexes.try_next().await? {
                 if !self.packs.has_sound_chunk(&scanned)
                     && !self.replaced.contains_key(&scanned.location)

@@ -14,7 +14,7 @@ use crate::{
     pack_reader::Spares,
     packs::Packs,
     repository::{ManifestObject, Repository},
-    scan::{Scanned, Window},
+    scan::{IndexRange, Scanned},
 };
 
 /// The packs in use that have an object which is missing, too short or known to be damaged.
@@ -85,10 +85,10 @@ async fn visit_frames(
     }
     let (mut next, mut seen, mut unsound) = (Some(0), BTreeSet::new(), Unsound::default());
     while let Some(start) = next {
-        let window = Window::read(repository, manifests, start).await?;
-        next = window.next;
-        meter.progress.begin(Step::Scan, window.len());
-        let mut indexes = window.scan(repository, Spares::IfNeeded);
+        let range = IndexRange::read(repository, manifests, start).await?;
+        next = range.next;
+        meter.progress.begin(Step::Scan, range.len());
+        let mut indexes = range.scan(repository, Spares::IfNeeded);
         while let Some(Scanned { location, index, faults, is_first, .. }) =
             indexes.try_next().await?
         {

@@ -20,7 +20,7 @@ use crate::{
     pack_writer::PackWriter,
     packs::Packs,
     repository::{ManifestObject, Repository},
-    scan::{Scanned, Window},
+    scan::{IndexRange, Scanned},
 };
 
 /// The number of frames that are fetched together.
@@ -80,10 +80,10 @@ pub(super) async fn run(
     let mut mover = Mover { repository, meter, writer, packs, goal, moved, damaged };
     let mut next = Some(0);
     while let Some(start) = next {
-        let window = Window::read(repository, &manifests, start).await?;
-        next = window.next;
+        let range = IndexRange::read(repository, &manifests, start).await?;
+        next = range.next;
         mover.writer.written_packs.clear();
-        let indexes = match mover.move_window(window).await {
+        let indexes = match mover.move_range(range).await {
             Ok(indexes) => indexes,
             Err(error) => {
                 mover.discard_new_packs().await;
@@ -114,10 +114,10 @@ struct Mover<'a> {
 
 impl Mover<'_> {
     /// Returns the new place of each index that has changed. All new packs are durable.
-    async fn move_window(&mut self, window: Window) -> Result<BTreeMap<Location, Location>> {
-        self.meter.progress.begin(Step::Scan, window.len());
+    async fn move_range(&mut self, range: IndexRange) -> Result<BTreeMap<Location, Location>> {
+        self.meter.progress.begin(Step::Scan, range.len());
         let (mut indexes, mut replaced) =
-            (window.scan(self.repository, Spares::IfNeeded), BTreeMap::new());
+            (range.scan(self.repository, Spares::IfNeeded), BTreeMap::new());
         while let Some(Scanned { chunk, location, index, is_first, .. }) =
             indexes.try_next().await?
         {

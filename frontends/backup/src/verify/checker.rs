@@ -17,7 +17,7 @@ use crate::{
     pack_reader::{self, BATCH_BLOCKS, Blocks, Spares},
     packs::Packs,
     repository::{Backup, ManifestObject, Repository},
-    scan::{Scanned, Window},
+    scan::{IndexRange, Scanned},
     task,
 };
 
@@ -79,9 +79,9 @@ impl<'a> Checker<'a> {
         let manifests: Vec<ManifestObject> = backups.iter().map(|backup| backup.object).collect();
         let mut next = Some(0);
         while let Some(start) = next {
-            let window = Window::read(self.repository, &manifests, start).await?;
-            next = window.next;
-            self.check_window(window).await?;
+            let range = IndexRange::read(self.repository, &manifests, start).await?;
+            next = range.next;
+            self.check_range(range).await?;
         }
         let mut checked = Vec::new();
         for backup in backups {
@@ -90,9 +90,9 @@ impl<'a> Checker<'a> {
         Ok(checked)
     }
 
-    async fn check_window(&mut self, window: Window) -> Result<()> {
-        self.meter.progress.begin(Step::Scan, window.len());
-        let mut indexes = window.scan(self.repository, Spares::Always);
+    async fn check_range(&mut self, range: IndexRange) -> Result<()> {
+        self.meter.progress.begin(Step::Scan, range.len());
+        let mut indexes = range.scan(self.repository, Spares::Always);
         while let Some(scanned) = indexes.try_next().await? {
             let Scanned { chunk, location, index, faults, is_first } = scanned;
             if is_first {

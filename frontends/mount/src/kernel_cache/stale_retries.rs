@@ -9,7 +9,7 @@ use world::{Time, World};
 
 use crate::{
     convert::{error_out, ino_in},
-    kernel_cache::timing::ESTALE_RETRY_WINDOW,
+    kernel_cache::timing::ESTALE_RETRY_PERIOD,
     sessions::Sessions,
 };
 
@@ -39,19 +39,19 @@ impl StaleRetries {
     }
 
     /// Converts the result of a request on an inode that the kernel resolved by name. On `ESTALE`,
-    /// starts the retry window.
+    /// starts the retry period.
     pub(crate) fn check<T>(
         &self,
         result: std::result::Result<T, impl Into<FileError>>,
     ) -> Result<T> {
         let result = result.map_err(Into::into);
         if matches!(result, Err(FileError::Fs(fs::Error::Stale))) {
-            *self.until.lock() = self.world.clock.now() + ESTALE_RETRY_WINDOW;
+            *self.until.lock() = self.world.clock.now() + ESTALE_RETRY_PERIOD;
         }
         result.map_err(error_out)
     }
 
-    /// Looks up a name. During the retry window, keeps the inode open until the retry must have
+    /// Looks up a name. During the retry period, keeps the inode open until the retry must have
     /// finished.
     pub(crate) async fn lookup_name(&self, parent: Ino, name: &[u8]) -> Result<fs::Lookup> {
         if self.world.clock.now() >= *self.until.lock() {
@@ -66,7 +66,7 @@ impl StaleRetries {
         Ok(found)
     }
 
-    /// Closes one handle of `ino` after the retry window.
+    /// Closes one handle of `ino` after the retry period.
     pub(crate) fn release_later(&self, ino: InodeNo) {
         let id = {
             let table = &mut *self.handles.lock();
@@ -75,7 +75,7 @@ impl StaleRetries {
             table.last_id
         };
         let (table, fs) = (Arc::clone(&self.handles), Arc::clone(&self.sessions.fs));
-        let expired = self.world.clock.sleep(ESTALE_RETRY_WINDOW);
+        let expired = self.world.clock.sleep(ESTALE_RETRY_PERIOD);
         self.world.spawn("ESTALE retry", async move {
             expired.await;
             // Under the mutex, so that each handle is either taken or closed.

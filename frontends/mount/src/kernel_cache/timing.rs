@@ -25,7 +25,7 @@ pub(crate) const CONTENTION_PERIOD: Duration = Duration::from_secs(10);
 
 /// The kernel repeats a call within this time after `ESTALE`. Otherwise the second attempt can lose
 /// the same race, and the program gets the error.
-pub(crate) const ESTALE_RETRY_WINDOW: Duration = Duration::from_secs(1);
+pub(crate) const ESTALE_RETRY_PERIOD: Duration = Duration::from_secs(1);
 
 /// The kernel takes a smaller size within this many attempts, a millisecond apart. Otherwise the
 /// READ fails.

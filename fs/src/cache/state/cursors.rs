@@ -1,37 +1,37 @@
-//! Finds the sequential readers of a file by their offsets, and gives each a read-ahead window.
+//! Finds the sequential readers of a file by their offsets, and gives each a read-ahead distance.
 
 use std::ops::Range;
 
 use blockstore::{CHUNK, PAGE};
 
-use crate::cache::state::read_ahead_limit::{MIN_READ_AHEAD, WindowLimit};
+use crate::cache::state::read_ahead_limit::{DistanceLimit, MIN_READ_AHEAD};
 
-/// This many pages justify a request, even if most of the window is already requested.
+/// This many pages justify a request, even if most pages within the distance are already requested.
 const MIN_REQUEST_PAGES: u64 = 256;
-/// The pages by which a full window grows when its reader has to wait.
+/// The pages by which a distance at its limit grows when its reader has to wait.
 const GROWTH_PER_WAIT: u64 = 2048;
-/// Runs of this many bytes predict the length of the next one.
-const MIN_LONG_RUN: u64 = 2 << 20;
-/// The runs from which the next one is predicted. Not all need to be long: `memcpy` from a mapping
+/// Sequences of this many bytes predict the length of the next one.
+const MIN_LONG_SEQUENCE: u64 = 2 << 20;
+/// The sequences from which the next one is predicted. Not all need to be long: `memcpy` from a mapping
 /// touches the end of its source first.
-const RECENT_RUNS: usize = 6;
+const RECENT_SEQUENCES: usize = 6;
 /// The most cursors of a file, and the most that have seen only one read.
 const MAX_CURSORS: usize = 256;
 const MAX_NEW_CURSORS: usize = 32;
 
-/// One run of sequential reads.
+/// One read sequence.
 #[derive(Clone, Copy, Default)]
 struct Cursor {
-    /// The offsets at which the run began, and at which it would continue.
+    /// The offsets at which the sequence began, and at which it would continue.
     start: u64,
     next: u64,
-    /// The read-ahead window, in pages. Zero until a read has continued the run.
-    window: u64,
-    /// The pages that waits have added to the limit of the window.
+    /// The read-ahead distance, in pages. Zero until a read has continued the sequence.
+    distance: u64,
+    /// The pages that waits have added to the limit of the distance.
     growth: u64,
     /// The page up to which read-ahead was requested.
     requested: u64,
-    /// The offset at which the run ends if it is like the ones before it.
+    /// The offset at which the sequence ends if it is like the ones before it.
     expected_end: Option<u64>,
 }
 
@@ -41,14 +41,14 @@ impl Cursor {
         bytes.start.abs_diff(self.next) <= 2 * (bytes.end - bytes.start)
     }
 
-    /// The window exceeds its usual limit only in a long run, so a reader that stops wastes less
+    /// The distance exceeds its usual limit only in a long sequence, so a reader that stops wastes less
     /// than it has read.
-    fn limit(&self, limit: WindowLimit) -> u64 {
+    fn limit(&self, limit: DistanceLimit) -> u64 {
         let earned = (self.next - self.start).saturating_sub(CHUNK) / PAGE;
         (limit.usual + self.growth.min(earned)).min(limit.most)
     }
 
-    /// Limits `end`, a page, to the expected end of the run. If the reader passes that, the window
+    /// Limits `end`, a page, to the expected end of the sequence. If the reader passes that, the distance
     /// starts small again.
     fn end_as_expected(&self, end: u64) -> u64 {
         let Some(expected) = self.expected_end else { return end };
@@ -63,12 +63,12 @@ pub(crate) struct ReadAhead {
     pub stream: u64,
 }
 
-/// The runs of reads in one file, the most recent last.
+/// The read sequences of one file, the most recent last.
 #[derive(Default)]
 pub(crate) struct ReadCursors(Vec<Cursor>);
 
 impl ReadCursors {
-    /// Records that a read of `bytes` has to wait. Returns whether it exactly continues a run.
+    /// Records that a read of `bytes` has to wait. Returns whether it exactly continues a sequence.
     pub(crate) fn on_miss(&mut self, bytes: &Range<u64>) -> bool {
         let Some(index) = self.position(bytes) else { return false };
         let cursor = &mut self.0[index];
@@ -76,69 +76,69 @@ impl ReadCursors {
         cursor.next == bytes.start
     }
 
-    /// Records a miss of `bytes` that begins a run. If two recent runs were long, expects another
-    /// such run, and returns the pages to read ahead.
-    pub(crate) fn begin_run(
+    /// Records a miss of `bytes` that begins a sequence. If two recent sequences were long, expects another
+    /// such sequence, and returns the pages to read ahead.
+    pub(crate) fn begin_sequence(
         &mut self,
         bytes: &Range<u64>,
-        limit: WindowLimit,
+        limit: DistanceLimit,
     ) -> Option<ReadAhead> {
-        let [shorter, longer] = self.last_long_runs(bytes)?;
-        if self.position(bytes).is_some_and(|index| self.0[index].window > 0) {
+        let [shorter, longer] = self.last_long_sequences(bytes)?;
+        if self.position(bytes).is_some_and(|index| self.0[index].distance > 0) {
             return None;
         }
-        let window = (shorter / PAGE).min(limit.usual).min(limit.most);
-        let end = self.end_before_later_runs(bytes.end, bytes.start / PAGE + window);
+        let distance = (shorter / PAGE).min(limit.usual).min(limit.most);
+        let end = self.end_before_later_sequences(bytes.end, bytes.start / PAGE + distance);
         let (start, pages) = (bytes.start, bytes.end.div_ceil(PAGE)..end);
         let expected_end = Some(start + longer);
-        self.add(Cursor { start, next: start, window, growth: 0, requested: end, expected_end });
+        self.add(Cursor { start, next: start, distance, growth: 0, requested: end, expected_end });
         (!pages.is_empty()).then_some(ReadAhead { pages, stream: start })
     }
 
-    /// The lengths of the last two runs that are long, also beside `bytes`. The shorter one is first.
-    fn last_long_runs(&self, bytes: &Range<u64>) -> Option<[u64; 2]> {
-        let recent = self.0.iter().rev().take(RECENT_RUNS);
-        let mut long_runs = recent
+    /// The lengths of the last two sequences that are long, also beside `bytes`. The shorter one is first.
+    fn last_long_sequences(&self, bytes: &Range<u64>) -> Option<[u64; 2]> {
+        let recent = self.0.iter().rev().take(RECENT_SEQUENCES);
+        let mut long_sequences = recent
             .map(|it| it.next - it.start)
-            .filter(|length| *length >= MIN_LONG_RUN.max(2 * (bytes.end - bytes.start)));
-        let (last, earlier) = (long_runs.next()?, long_runs.next()?);
+            .filter(|length| *length >= MIN_LONG_SEQUENCE.max(2 * (bytes.end - bytes.start)));
+        let (last, earlier) = (long_sequences.next()?, long_sequences.next()?);
         Some([last.min(earlier), last.max(earlier)])
     }
 
-    /// Limits `end`, a page, to the start of the first run from the offset `from` on.
-    fn end_before_later_runs(&self, from: u64, end: u64) -> u64 {
-        let later = self.0.iter().filter(|other| other.window > 0 && other.start >= from);
+    /// Limits `end`, a page, to the start of the first sequence from the offset `from` on.
+    fn end_before_later_sequences(&self, from: u64, end: u64) -> u64 {
+        let later = self.0.iter().filter(|other| other.distance > 0 && other.start >= from);
         later.map(|other| other.start.div_ceil(PAGE)).fold(end, u64::min)
     }
 
-    /// Records a read of `bytes`, and returns the pages to read ahead. The window doubles with each
-    /// read, and ends where an earlier run began.
-    pub(crate) fn advance(&mut self, bytes: Range<u64>, limit: WindowLimit) -> Option<ReadAhead> {
+    /// Records a read of `bytes`, and returns the pages to read ahead. The distance doubles with each
+    /// read. Read-ahead ends where an earlier sequence began.
+    pub(crate) fn advance(&mut self, bytes: Range<u64>, limit: DistanceLimit) -> Option<ReadAhead> {
         let length = bytes.end - bytes.start;
         let known = self.position(&bytes).map(|index| self.0.remove(index));
         let Some(mut cursor) =
             known.or(Some(Cursor::default()).filter(|it| it.is_continued_by(&bytes)))
         else {
             let (start, next) = (bytes.start, bytes.end);
-            let expected_end = self.last_long_runs(&bytes).map(|[_, longer]| start + longer);
+            let expected_end = self.last_long_sequences(&bytes).map(|[_, longer]| start + longer);
             self.add(Cursor { start, next, expected_end, ..Cursor::default() });
             return None;
         };
         cursor.next = cursor.next.max(bytes.end);
-        cursor.window =
-            (2 * cursor.window.max(length / PAGE)).min(cursor.limit(limit)).max(MIN_READ_AHEAD);
+        cursor.distance =
+            (2 * cursor.distance.max(length / PAGE)).min(cursor.limit(limit)).max(MIN_READ_AHEAD);
         let from = cursor.next.div_ceil(PAGE);
-        let mut pages = cursor.requested.max(from)..from + cursor.window;
-        if cursor.window >= 2 * MIN_REQUEST_PAGES {
+        let mut pages = cursor.requested.max(from)..from + cursor.distance;
+        if cursor.distance >= 2 * MIN_REQUEST_PAGES {
             // Reads are split at these boundaries, so any other end would cost a request.
             pages.end -= pages.end % MIN_REQUEST_PAGES;
         }
         // A small read at the start of a file does not indicate a sequential reader.
         let is_sequential = bytes.start > 0 || length >= MIN_READ_AHEAD * PAGE;
-        let is_due = pages.start + MIN_REQUEST_PAGES.min(cursor.window / 2) <= pages.end;
-        // A reader that enters another run shows that nobody caches that part.
+        let is_due = pages.start + MIN_REQUEST_PAGES.min(cursor.distance / 2) <= pages.end;
+        // A reader that enters another sequence shows that nobody caches that part.
         self.0.retain(|other| !(cursor.start..cursor.next).contains(&other.start));
-        pages.end = self.end_before_later_runs(cursor.next, cursor.end_as_expected(pages.end));
+        pages.end = self.end_before_later_sequences(cursor.next, cursor.end_as_expected(pages.end));
         let is_wanted = is_sequential && is_due && !pages.is_empty();
         if is_wanted {
             cursor.requested = pages.end;
@@ -147,15 +147,15 @@ impl ReadCursors {
         is_wanted.then_some(ReadAhead { pages, stream: cursor.start })
     }
 
-    /// Whether `bytes`, which were just read, are part of a stream: large reads, or a long run, so far
+    /// Whether `bytes`, which were just read, are part of a stream: large reads, or a long sequence, so far
     /// into the file that they would displace other cached data.
     pub(crate) fn is_streaming(&self, bytes: &Range<u64>, capacity: u64) -> bool {
         let is_large = |pages: u64| pages >= MIN_REQUEST_PAGES.min(capacity / 8 / PAGE);
-        let is_in_run = |it: &Cursor| {
-            is_large(it.window) && (it.start..=it.requested * PAGE).contains(&bytes.start)
+        let is_in_sequence = |it: &Cursor| {
+            is_large(it.distance) && (it.start..=it.requested * PAGE).contains(&bytes.start)
         };
         bytes.start >= capacity / 64
-            && (is_large((bytes.end - bytes.start) / PAGE * 2) || self.0.iter().any(is_in_run))
+            && (is_large((bytes.end - bytes.start) / PAGE * 2) || self.0.iter().any(is_in_sequence))
     }
 
     fn position(&self, bytes: &Range<u64>) -> Option<usize> {
@@ -164,7 +164,7 @@ impl ReadCursors {
 
     /// Random reads displace only each other.
     fn add(&mut self, cursor: Cursor) {
-        let is_new = |cursor: &Cursor| cursor.window == 0;
+        let is_new = |cursor: &Cursor| cursor.distance == 0;
         if self.0.iter().filter(|it| is_new(it)).count() >= MAX_NEW_CURSORS {
             self.0.iter().position(is_new).map(|oldest| self.0.remove(oldest));
         } else if self.0.len() >= MAX_CURSORS {
@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     const MIB: u64 = 1 << 20;
-    const LIMIT: WindowLimit = WindowLimit { usual: 8 * MIB / PAGE, most: 256 * MIB / PAGE };
+    const LIMIT: DistanceLimit = DistanceLimit { usual: 8 * MIB / PAGE, most: 256 * MIB / PAGE };
 
     /// Reads one MiB, and returns the MiB to read ahead.
     fn read(cursors: &mut ReadCursors, mib: u64) -> Option<Range<u64>> {
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn large_windows_end_at_whole_requests() {
+    fn long_read_ahead_ends_at_whole_requests() {
         let mut cursors = ReadCursors::default();
         let ends = (0..99).filter_map(|read| {
             Some(cursors.advance(read * 300_000..(read + 1) * 300_000, LIMIT)?.pages.end)
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn window_ends_at_a_part_that_was_read_until_the_reader_enters_it() {
+    fn read_ahead_ends_at_a_part_that_was_read_until_the_reader_enters_it() {
         let cursors = &mut ReadCursors::default();
         (104..108).for_each(|mib| _ = read(cursors, mib));
         let requested = [None, Some(102..104), None, None, Some(105..113)];
@@ -214,21 +214,22 @@ mod tests {
     }
 
     #[test]
-    fn long_runs_predict_the_next_until_several_are_short() {
+    fn long_sequences_predict_the_next_until_several_are_short() {
         let cursors = &mut ReadCursors::default();
-        let run = |cursors: &mut ReadCursors, mibs: Range<u64>| {
-            let ahead = cursors.begin_run(&(mibs.start * MIB..(mibs.start + 1) * MIB), LIMIT);
+        let sequence = |cursors: &mut ReadCursors, mibs: Range<u64>| {
+            let ahead = cursors.begin_sequence(&(mibs.start * MIB..(mibs.start + 1) * MIB), LIMIT);
             mibs.for_each(|mib| _ = read(cursors, mib));
             ahead.map_or(0, |it| (it.pages.end - it.pages.start) * PAGE / MIB)
         };
-        let runs = [100..106, 150..151, 200..204, 250..251, 300..320, 297..300];
-        assert_eq!(runs.map(|mibs| run(cursors, mibs)), [0, 0, 0, 3, 3, 2]);
-        let short_runs = [400, 500, 600, 700, 800, 900].map(|mib| run(cursors, mib..mib + 1));
-        assert_eq!(short_runs, [2, 2, 2, 2, 2, 0]);
+        let sequences = [100..106, 150..151, 200..204, 250..251, 300..320, 297..300];
+        assert_eq!(sequences.map(|mibs| sequence(cursors, mibs)), [0, 0, 0, 3, 3, 2]);
+        let short_sequences =
+            [400, 500, 600, 700, 800, 900].map(|mib| sequence(cursors, mib..mib + 1));
+        assert_eq!(short_sequences, [2, 2, 2, 2, 2, 0]);
     }
 
     #[test]
-    fn window_starts_small_again_at_the_expected_end() {
+    fn distance_starts_small_again_at_the_expected_end() {
         let cursors = &mut ReadCursors::default();
         (100..104).chain(200..204).for_each(|mib| _ = read(cursors, mib));
         let ends = (300..309).map(|mib| read(cursors, mib).map_or(0, |mibs| mibs.end));
@@ -245,8 +246,8 @@ mod tests {
     }
 
     #[test]
-    fn window_grows_only_for_a_long_run_that_waits() {
-        let window_after = |length: u64, waits: bool| {
+    fn distance_grows_only_for_a_long_sequence_that_waits() {
+        let distance_after = |length: u64, waits: bool| {
             let cursors = &mut ReadCursors::default();
             let ends = (0..length).filter_map(|mib| {
                 assert!(!waits || cursors.on_miss(&(mib * MIB..(mib + 1) * MIB)) || mib == 0);
@@ -254,7 +255,7 @@ mod tests {
             });
             ends.fold(0, |_, pages| pages.end) - length
         };
-        assert_eq!([64, 164, 1000].map(|length| window_after(length, true)), [8, 108, 256]);
-        assert_eq!(window_after(1000, false), 8);
+        assert_eq!([64, 164, 1000].map(|length| distance_after(length, true)), [8, 108, 256]);
+        assert_eq!(distance_after(1000, false), 8);
     }
 }

@@ -1,4 +1,4 @@
-//! The limits of a stream's read-ahead window, from the latency and the rate of the disk, and the size of the cache.
+//! The limits of a stream's read-ahead distance, from the latency and the rate of the disk, and the size of the cache.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -7,21 +7,21 @@ use world::Time;
 
 use crate::layout::geometry::InodeNo;
 
-/// The smallest read-ahead window, and the usual limit on a disk with low latency, in pages.
+/// The smallest read-ahead distance, and the usual limit on a disk with low latency, in pages.
 pub(crate) const MIN_READ_AHEAD: u64 = 32;
 const BASE_READ_AHEAD: u64 = 2048;
-/// The usual window covers one latency at this rate, which is 2 GiB/s.
+/// The usual distance covers one latency at this rate, which is 2 GiB/s.
 const PAGES_PER_MILLISECOND: u128 = 512;
-/// All windows together hold what the disk delivers in its latency and this time.
+/// The sum of all distances is at most what the disk delivers in its latency plus this time.
 const BACKLOG: Duration = Duration::from_secs(1);
 /// A stream shares the memory for read-ahead until it has been idle for as long as it has lasted,
-/// within these bounds. So the many short runs of one reader count as few streams.
+/// within these bounds. So the many short sequences of one reader count as few streams.
 const MIN_STREAM_TIMEOUT: Duration = Duration::from_millis(50);
 const STREAM_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The limits of one window, in pages.
+/// The limits of one distance, in pages.
 #[derive(Clone, Copy)]
-pub(crate) struct WindowLimit {
+pub(crate) struct DistanceLimit {
     /// What a reader gets at once.
     pub usual: u64,
     /// What a reader that keeps waiting can get.
@@ -32,7 +32,7 @@ pub(crate) struct WindowLimit {
 #[derive(Default)]
 pub(crate) struct ReadAheadLimit {
     /// The moving average over reads that started on an idle disk. Other reads also wait behind the
-    /// mount's own read-ahead, so the window would grow because it had grown.
+    /// mount's own read-ahead, so the distance would grow because it had grown.
     latency: Duration,
     /// The times of each stream's first and last read-ahead.
     streams: BTreeMap<(InodeNo, u64), (Time, Time)>,
@@ -46,7 +46,7 @@ impl ReadAheadLimit {
         self.latency = if self.latency.is_zero() { took } else { (3 * self.latency + took) / 4 };
     }
 
-    /// Records a read-ahead for a stream, which is a file and the start of a run in it.
+    /// Records a read-ahead for a stream, which is a file and the start of a sequence in it.
     pub(crate) fn record_stream(&mut self, stream: (InodeNo, u64), now: Time) {
         self.streams.entry(stream).or_insert((now, now)).1 = now;
         self.streams.retain(|_, (_, last)| now.since(*last) < STREAM_TIMEOUT);
@@ -56,12 +56,12 @@ impl ReadAheadLimit {
         self.active = self.streams.values().filter(is_active).count();
     }
 
-    /// Each usual window takes at most an eighth of the cache, and all windows share half of it.
-    pub(crate) fn pages(&self, capacity: u64, flow: Option<Flow>) -> WindowLimit {
+    /// Each usual distance takes at most an eighth of the cache, and all distances share half of it.
+    pub(crate) fn pages(&self, capacity: u64, flow: Option<Flow>) -> DistanceLimit {
         let wanted = (self.latency.as_micros() * PAGES_PER_MILLISECOND / 1000) as u64;
         let usual = wanted.max(BASE_READ_AHEAD).min(capacity / 8 / PAGE);
         let deliverable = flow.map_or(u64::MAX, |flow| flow.bytes_in(flow.latency + BACKLOG));
-        WindowLimit {
+        DistanceLimit {
             usual,
             most: deliverable.min(capacity / 2) / PAGE / self.active.max(1) as u64,
         }
@@ -75,12 +75,12 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn only_concurrent_runs_share_the_budget() {
-        let most_mib = |run_of_step: fn(u64) -> u64| {
+    fn only_concurrent_sequences_share_the_budget() {
+        let most_mib = |sequence_of_step: fn(u64) -> u64| {
             let mut limit = ReadAheadLimit::default();
             for step in 0..512 {
                 let now = Time::ZERO + Duration::from_millis(2 * step);
-                limit.record_stream((InodeNo(1), run_of_step(step)), now);
+                limit.record_stream((InodeNo(1), sequence_of_step(step)), now);
             }
             limit.pages(512 * MIB, None).most * PAGE / MIB
         };
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_link_bounds_the_windows() {
+    fn slow_link_bounds_the_distances() {
         let flow = Flow { rate: MIB, latency: Duration::from_secs(1), advanced: Time::ZERO };
         let mut limit = ReadAheadLimit::default();
         (1..=2).for_each(|start| limit.record_stream((InodeNo(1), start), Time::ZERO));
@@ -99,7 +99,7 @@ mod tests {
     fn limit_follows_latency_within_a_shared_budget() {
         let mut limit = ReadAheadLimit::default();
         let mib = |limit: &ReadAheadLimit| {
-            let WindowLimit { usual, most } = limit.pages(512 * MIB, None);
+            let DistanceLimit { usual, most } = limit.pages(512 * MIB, None);
             [usual, most].map(|pages| pages * PAGE / MIB)
         };
         assert_eq!(mib(&limit), [8, 256]);

@@ -17,7 +17,7 @@ use crate::{
 const MAX_JOINED_GAP: u64 = 16 * CHUNK;
 
 /// A range that is listed in advance, so that most write-backs find their extents listed.
-struct Window {
+struct AdvanceRange {
     range: Range<u64>,
     is_used: bool,
 }
@@ -33,7 +33,7 @@ pub(crate) struct WriteIntents {
     /// The extents that reclaim is about to detach.
     truncated: Vec<Extent>,
     /// By bitmap address.
-    windows: BTreeMap<Offset, Window>,
+    advance_ranges: BTreeMap<Offset, AdvanceRange>,
     /// The ranges of the list on the disk, ascending and disjoint. While the list is rewritten, and
     /// after a failed write, only those that both versions cover.
     listed: Vec<Range<u64>>,
@@ -66,8 +66,8 @@ impl WriteIntents {
             return true;
         }
         self.add_part(extent, part);
-        if let Some(window) = self.windows.get_mut(&extent.map()) {
-            window.is_used = true;
+        if let Some(advance_range) = self.advance_ranges.get_mut(&extent.map()) {
+            advance_range.is_used = true;
         }
         covers(&self.listed, part)
     }
@@ -98,23 +98,26 @@ impl WriteIntents {
         covers(&self.listed, &range_of(extent))
     }
 
-    /// Replaces the window of the extent bitmap at `bitmap`.
-    pub(crate) fn set_window(&mut self, bitmap: Offset, range: Range<u64>) {
-        self.windows.insert(bitmap, Window { range, is_used: true });
+    /// Replaces the advance range of the extent bitmap at `bitmap`.
+    pub(crate) fn set_advance_range(&mut self, bitmap: Offset, range: Range<u64>) {
+        self.advance_ranges.insert(bitmap, AdvanceRange { range, is_used: true });
     }
 
-    /// Drops the windows that were not used since the last call.
-    pub(crate) fn drop_idle_windows(&mut self) {
-        self.windows.retain(|_, window| std::mem::take(&mut window.is_used));
+    /// Drops the advance ranges that were not used since the last call.
+    pub(crate) fn drop_idle_advance_ranges(&mut self) {
+        self.advance_ranges.retain(|_, advance_range| std::mem::take(&mut advance_range.is_used));
     }
 
     /// Returns the list to write, unless the disk has it. A list that only drops ranges is returned
     /// only with `may_shrink`. One write may be in progress at a time.
     pub(crate) fn begin_write(&mut self, may_shrink: bool) -> Option<Vec<Range<u64>>> {
         let parts = self.parts.iter().map(|((_, start), end)| *start..*end);
-        let windows = self.windows.values().map(|window| window.range.clone());
-        let mut list: Vec<Range<u64>> =
-            parts.chain(windows).chain(self.truncated.iter().copied().map(range_of)).collect();
+        let advance_ranges =
+            self.advance_ranges.values().map(|advance_range| advance_range.range.clone());
+        let mut list: Vec<Range<u64>> = parts
+            .chain(advance_ranges)
+            .chain(self.truncated.iter().copied().map(range_of))
+            .collect();
         if !may_shrink && list.iter().all(|range| covers(&self.listed, range)) {
             return None;
         }
@@ -214,10 +217,10 @@ mod tests {
     #[test]
     fn range_that_a_running_write_drops_is_not_listed() {
         let mut intents = WriteIntents::default();
-        intents.set_window(extent(0).map(), extent(0).address().0..extent(9).address().0);
+        intents.set_advance_range(extent(0).map(), extent(0).address().0..extent(9).address().0);
         let list = intents.begin_write(false).unwrap();
         intents.finish_write(list);
-        intents.set_window(extent(0).map(), extent(5).address().0..extent(20).address().0);
+        intents.set_advance_range(extent(0).map(), extent(5).address().0..extent(20).address().0);
         intents.begin_write(false).unwrap();
         assert_eq!(
             [4, 5, 8, 9].map(|slot| intents.lists(extent(slot))),

@@ -2,8 +2,8 @@
 //!
 //! Every call that waits for write-back (fsync, truncate, a revocation) waits for the dirty data,
 //! so the limit is what the disk writes in [`TARGET_BACKLOG`]. Write-back reports each flushed
-//! window, and writers may dirty as much again. Writers therefore advance at the speed of the disk
-//! in steps of one window. The state is pure: time is an argument.
+//! batch, and writers may dirty as much again. Writers therefore advance at the speed of the disk
+//! in steps of one batch. The state is pure: time is an argument.
 
 use std::time::Duration;
 
@@ -22,8 +22,8 @@ const INITIAL_LIMIT: u64 = 96 << 20;
 const LINK_BACKLOG: Duration = Duration::from_secs(2);
 /// The limit on the slowest links. One write of a program fits twice.
 const MIN_LINK_LIMIT: u64 = 2 << 20;
-/// The most bytes of one chunk in a window. A block server commits this much at a time.
-pub(crate) const MAX_WINDOW_PER_CHUNK: u64 = 32 << 20;
+/// The most bytes of one chunk in a batch. A block server commits this much at a time.
+pub(crate) const MAX_BATCH_PER_CHUNK: u64 = 32 << 20;
 /// The bytes that small files may add beyond the limit, between two admissions of waiting writers.
 const SMALL_WRITE_CREDIT: u64 = 2 << 20;
 /// The kernel's dirty pages may take the disk this many times as long as the mount's own.
@@ -148,7 +148,7 @@ impl Throttle {
     }
 
     /// Lets a write to a small file pass the limit, so that it need not wait for a large file's
-    /// window. Returns whether it may. Many such writes wait like any other.
+    /// batch. Returns whether it may. Many such writes wait like any other.
     pub(crate) fn admit_small_write(&mut self, cost: u64) -> bool {
         self.small_write_credit
             .checked_sub(cost)
@@ -162,9 +162,9 @@ impl Throttle {
     }
 
     /// The bytes that write-back sends to `chunks` chunks between two flushes.
-    pub(crate) fn window(&self, chunks: u64) -> u64 {
+    pub(crate) fn batch_size(&self, chunks: u64) -> u64 {
         let backlog = if self.shrinking.is_some() { self.limit } else { self.target };
-        (self.target.min(backlog).min(self.link_limit) / 2).min(MAX_WINDOW_PER_CHUNK * chunks)
+        (self.target.min(backlog).min(self.link_limit) / 2).min(MAX_BATCH_PER_CHUNK * chunks)
     }
 
     /// Lets the limit fall with each flush before `until`, so that little is left to write when a
@@ -262,7 +262,7 @@ mod tests {
         throttle.start_shrinking(end);
         let mut flush = |now| {
             let before = throttle.limit;
-            let bytes = throttle.window(1);
+            let bytes = throttle.batch_size(1);
             throttle.record_flush(bytes, before, now);
             throttle.end_job(bytes);
             assert!(throttle.has_room(before - bytes, CAPACITY), "writers continue");

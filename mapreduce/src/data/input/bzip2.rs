@@ -36,7 +36,7 @@ impl Block {
 /// Scans a byte stream for blocks.
 pub(crate) struct Blocks {
     /// The last 64 bits.
-    window: u64,
+    recent_bits: u64,
     /// File offset of the next input byte.
     position: u64,
     /// Number of bits scanned so far.
@@ -52,7 +52,7 @@ pub(crate) struct Blocks {
 impl Blocks {
     /// Creates a scanner for input that starts at file offset `position`.
     pub(crate) fn new(position: u64) -> Self {
-        Self { window: 0, position, seen: 0, open: None, stream_end: None, data_end: 0 }
+        Self { recent_bits: 0, position, seen: 0, open: None, stream_end: None, data_end: 0 }
     }
 
     /// Scans the next bytes and returns the blocks that end in them.
@@ -61,10 +61,10 @@ impl Blocks {
         // Start of the part of `bytes` that has not been added to the incomplete block.
         let mut rest = 0;
         for (at, byte) in bytes.iter().enumerate() {
-            self.window = self.window << 8 | u64::from(*byte);
+            self.recent_bits = self.recent_bits << 8 | u64::from(*byte);
             self.seen += 8;
             for shift in 0..8 {
-                let magic = self.window >> shift & MAGIC_MASK;
+                let magic = self.recent_bits >> shift & MAGIC_MASK;
                 if (magic != BLOCK_MAGIC && magic != END_MAGIC) || self.seen < 48 + shift {
                     continue;
                 }
@@ -82,9 +82,10 @@ impl Blocks {
                 }
                 rest = at + 1;
                 if magic == BLOCK_MAGIC {
-                    // The magic ends in this byte, so the window contains all of it.
+                    // The magic ends in this byte, so the recent bits contain all of it.
                     let length = (begin % 8 + 48).div_ceil(8) as usize;
-                    self.open = Some((begin, self.window.to_be_bytes()[8 - length..].to_vec()));
+                    self.open =
+                        Some((begin, self.recent_bits.to_be_bytes()[8 - length..].to_vec()));
                 } else {
                     self.stream_end = Some((begin + 48 + 32).div_ceil(8));
                 }

@@ -9,7 +9,7 @@ use crate::convert::{ino_in, ino_out};
 
 /// A file is expected to be opened again for this long after an open. Long attributes would then cost
 /// a request.
-const REOPEN_WINDOW: Duration = Duration::from_secs(3);
+const REOPEN_PERIOD: Duration = Duration::from_secs(3);
 
 impl Replies {
     /// The long lifetime of what the lock of `ino` protects, if it may have one.
@@ -53,7 +53,7 @@ impl Replies {
     pub(crate) fn shorten_lifetime(&self, ino: Ino) {
         let now = self.world.clock.now();
         let is_long = self.lookups.with(ino, |inode| {
-            inode.expects_open_until = now + REOPEN_WINDOW;
+            inode.expects_open_until = now + REOPEN_PERIOD;
             inode.has_long_attributes
         });
         if is_long == Some(true)

@@ -53,10 +53,10 @@ async fn listings_equal_those_of_a_sorted_set() {
     for key in KEYS {
         s3.put(&format!("/data/{key}"), "").await.ok();
     }
-    // The second round has directories that are larger than a window.
-    for window_bytes in [1 << 20, 90] {
+    // The second round has directories that are larger than a range.
+    for range_bytes in [1 << 20, 90] {
         s3.objects.session.write().names =
-            Arc::new(NameCache::new(volume.world.clone(), window_bytes));
+            Arc::new(NameCache::new(volume.world.clone(), range_bytes));
         for prefix in ["", "a", "a/", "a/b", "a/b/", "a/c/", "b/", "c/d", "x/y"] {
             for delimiter in ["", "/", "-", "/b", "b/"] {
                 for (after, page_size) in [("", 1), ("", 1000), ("a/", 3), ("a/b/c", 2), ("ab", 2)]
@@ -97,7 +97,7 @@ async fn directory_is_sorted_once_for_all_pages() {
     let names = Arc::clone(&s3.objects.session.read().names);
     let bucket =
         Node::directory(&s3.objects.fs(), volume.ino("/data").await).await.unwrap().unwrap();
-    let first = names.window(&bucket, b"").await.unwrap();
+    let first = names.range(&bucket, b"").await.unwrap();
     assert_eq!(list_all(&s3, "", 700).await.len(), 1500);
-    assert!(Arc::ptr_eq(&first, &names.window(&bucket, b"01499").await.unwrap()));
+    assert!(Arc::ptr_eq(&first, &names.range(&bucket, b"01499").await.unwrap()));
 }

@@ -16,7 +16,7 @@ use anyhow::{Context as _, ensure};
 use super::Random;
 
 /// A write begins at most this far before the end of the file, and is at most twice as long.
-const WINDOW: u64 = 256 << 10;
+const TAIL_BYTES: u64 = 256 << 10;
 /// A history ends after this many refused overwrites, and fails if they exceed [`TIMEOUT`].
 const REFUSALS: usize = 8;
 const TIMEOUT: Duration = Duration::from_secs(180);
@@ -39,8 +39,8 @@ pub(super) fn run(directories: &[PathBuf], seed: u64) -> anyhow::Result<usize> {
         ensure!(Instant::now() < deadline, "only {refusals} of {writes} writes were refused");
         writes += 1;
         let writer = &files[random.below(files.len() as u64) as usize];
-        let offset = expected.len().saturating_sub(random.below(WINDOW) as usize);
-        let bytes = vec![writes as u8; 1 + random.below(2 * WINDOW) as usize];
+        let offset = expected.len().saturating_sub(random.below(TAIL_BYTES) as usize);
+        let bytes = vec![writes as u8; 1 + random.below(2 * TAIL_BYTES) as usize];
         // This fills the page cache.
         compare(writer, offset, &expected).context(format!("before write {writes}"))?;
         let count = match writer.write_at(&bytes, offset as u64) {
