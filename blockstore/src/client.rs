@@ -65,17 +65,12 @@ use crate::{
         message::{Dial, Freshness, Service, Writer},
     },
     quorum::JournalStore,
+    timing::{DEFAULT_DEADLINE, MAP_FETCH_TIMEOUT, MAP_POLL_TIMEOUT, MAX_BACKOFF},
 };
 
-/// Duration of one long poll for changes of the volume map.
-const MAP_POLL_TIMEOUT: Duration = Duration::from_secs(20);
 /// The shortest time between two polls. A failure changes the map many times in a row.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), MAX_BACKOFF);
-/// The longest delay before a retry.
-const MAX_BACKOFF: Duration = Duration::from_millis(200);
-/// Timeout for fetching the current map view.
-const MAP_FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The configuration of a [`Client`].
 #[derive(Clone, Debug)]
@@ -104,7 +99,7 @@ impl ClientConfig {
         Self {
             volume: MAIN,
             session,
-            deadline: Duration::from_secs(60),
+            deadline: DEFAULT_DEADLINE,
             piece: 1 << 20,
             unflushed: 512 << 20,
             near: None,

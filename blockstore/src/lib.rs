@@ -56,6 +56,7 @@ pub mod store;
 #[cfg(test)]
 mod ten_years;
 pub mod testing;
+mod timing;
 pub mod usage;
 mod version;
 pub mod volume_usage;

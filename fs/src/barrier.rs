@@ -18,12 +18,12 @@ use crate::{
     barrier::state::BarrierHold,
     bug::{self, Bug, InternalBug},
     context::{Context, owner::WeakOwner},
-    disk::RETRY_INTERVAL,
     error::Error,
     handover::state::Phase,
     journal::{JournalWriter, Trim},
     layout::geometry::{InodeNo, LOCK_BARRIER, LOCK_BEFORE_BARRIER, LOCK_SPACE, LOCK_UNCHANGED},
     state::State,
+    timing::RETRY_INTERVAL,
     writeback::{Writeback, state::throttle::Throttle},
 };
 

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::timing::{DEFAULT_COMMIT_INTERVAL, DEFAULT_OPERATION_TIMEOUT, DEFAULT_WRITE_BACK_AGE};
+
 /// The configuration of a mount.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -28,9 +30,9 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             cache_bytes: 512 << 20,
-            log_push_after: Duration::from_secs(5),
-            data_push_after: Duration::from_secs(30),
-            patience: Duration::from_secs(60),
+            log_push_after: DEFAULT_COMMIT_INTERVAL,
+            data_push_after: DEFAULT_WRITE_BACK_AGE,
+            patience: DEFAULT_OPERATION_TIMEOUT,
             keep_at_most: Duration::from_secs(3600),
             lock_turn: Duration::from_millis(8),
             read_only: false,

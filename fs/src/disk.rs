@@ -7,8 +7,6 @@ pub(crate) mod coalesce;
 pub(crate) mod flow;
 pub(crate) mod slots;
 
-use std::time::Duration;
-
 use blockstore::{Offset, PAGE, VirtualDisk};
 use bytes::Bytes;
 
@@ -17,8 +15,6 @@ use crate::error::Error;
 /// A page of zeros.
 pub(crate) static ZEROS: [u8; PAGE as usize] = [0; PAGE as usize];
 
-/// The delay before a failed request is retried.
-pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// The largest write request.
 pub(crate) const MAX_WRITE_BYTES: u64 = 1 << 20;
 /// The most requests that one task has in flight.

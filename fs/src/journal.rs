@@ -31,9 +31,9 @@ pub use self::{
 };
 use crate::{
     context::{Context, owner::WeakOwner},
-    disk::RETRY_INTERVAL,
     error::Error,
     layout::record::MAX_RECORD,
+    timing::RETRY_INTERVAL,
 };
 
 /// A checkpoint starts early when more than this many bytes of the journal are in use.

@@ -14,6 +14,7 @@
 //! | Module | Owner | Role |
 //! |---|---|---|
 //! | `error` | | [`Error`], and the codec between refusals and their released texts |
+//! | `timing` | | The times that a sync can meet, and their order |
 //! | `turn` | | How long a busy mount keeps a contended lock |
 //! | `state` | | Everything under the one state mutex. Performs no I/O |
 //! | `context` | | The disk, the clerk, the state mutex, signals and deadlines |
@@ -137,6 +138,7 @@ mod snapshots;
 mod space;
 mod space_grant;
 mod state;
+mod timing;
 mod tree_scan;
 mod turn;
 mod txn;

@@ -20,10 +20,8 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use world::{Listener, Stream, Time, World};
 
-pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A pending connection is not evicted before this age, so that a burst of connections cannot
-/// evict a client whose handshake has arrived but is still unread.
-const MIN_PENDING_AGE: Duration = Duration::from_millis(250);
+use crate::timing::{HANDSHAKE_TIMEOUT, MIN_PENDING_AGE};
+
 /// Bounds the memory of pending connections where the descriptor limit is very high.
 const MAX_PENDING: usize = 1024;
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);

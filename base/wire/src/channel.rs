@@ -14,11 +14,11 @@ use tonic::{
 use world::{Address, Stream, Time, World};
 
 use crate::{
-    accept::HANDSHAKE_TIMEOUT,
     connector::Connector,
     error::{ConnectError, Error, Happened},
     identity::{Identity, Role},
     routes::PEER_HEADER,
+    timing::{GRPC_CLIENT_PING_TIMEOUT, GRPC_PING_INTERVAL, HANDSHAKE_RESULT_LIFETIME},
     tls,
 };
 
@@ -82,8 +82,8 @@ pub fn channel_to(world: &World, me: Identity, address: &Address, role: Role) ->
     });
     // The URI only supplies the `:authority` header; the connector has the real address.
     let channel = Endpoint::from_static("http://plumeria")
-        .http2_keep_alive_interval(Duration::from_secs(10))
-        .keep_alive_timeout(Duration::from_secs(10))
+        .http2_keep_alive_interval(GRPC_PING_INTERVAL)
+        .keep_alive_timeout(GRPC_CLIENT_PING_TIMEOUT)
         .keep_alive_while_idle(true)
         .initial_stream_window_size(4 << 20)
         .initial_connection_window_size(16 << 20)
@@ -114,8 +114,7 @@ async fn connect(
             };
             slot.upgrade().inspect(|slot| *slot.lock() = Some(connected));
             let _ = sender.send(());
-            // A later call must get neither an old error, nor a connection that the server has closed.
-            clock.sleep(HANDSHAKE_TIMEOUT / 2).await;
+            clock.sleep(HANDSHAKE_RESULT_LIFETIME).await;
             slot.upgrade().inspect(|slot| *slot.lock() = None);
         });
         is_done.await.map_err(|_| Error::Deadline { happened: Happened::No })?;

@@ -12,15 +12,15 @@ use std::{
 use world::{Address, Stream, Time, World, internal::Backoff};
 
 use crate::{
-    accept::HANDSHAKE_TIMEOUT,
     auth::Principal,
     error::Error,
     identity::{ClusterId, Role},
+    timing::{HANDSHAKE_TIMEOUT, MAX_PAUSE_AFTER_HANDSHAKE},
     tls,
 };
 
-/// The pauses after failed handshakes, which cost both sides processor time.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(2));
+/// The pauses after failed handshakes.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), MAX_PAUSE_AFTER_HANDSHAKE);
 
 /// An open stream and, with TLS, the holder of the server's certificate.
 pub(crate) type Connected = (Box<dyn Stream>, Option<Arc<Principal>>);

@@ -31,6 +31,7 @@ pub mod rights;
 mod routes;
 mod server;
 mod shutdown;
+mod timing;
 pub mod tls;
 mod version;
 

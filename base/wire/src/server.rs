@@ -17,6 +17,7 @@ use crate::{
     identity::Identity,
     routes::{ConnectionInfo, Routes, RoutesBuilder, ServiceError},
     shutdown::{AbortableStream, Shutdown},
+    timing::{GRPC_PING_INTERVAL, GRPC_SERVER_PING_TIMEOUT},
     tls::{self, Caller},
 };
 
@@ -182,8 +183,8 @@ async fn accept_all(
         .max_concurrent_streams(4096)
         // By default, twenty calls that time out at a busy server cost their connection.
         .http2_max_pending_accept_reset_streams(Some(4096))
-        .http2_keepalive_interval(Some(Duration::from_secs(10)))
-        .http2_keepalive_timeout(Some(Duration::from_secs(20)))
+        .http2_keepalive_interval(Some(GRPC_PING_INTERVAL))
+        .http2_keepalive_timeout(Some(GRPC_SERVER_PING_TIMEOUT))
         .serve_with_incoming_shutdown(routes, incoming, stopped)
         .await;
     if let Err(error) = served {

@@ -3,7 +3,7 @@
 //! The position of a listing is the set of chunk hashes that no reply has covered yet. It names no
 //! group and no server, so splits and new chains neither repeat nor skip a chunk.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use futures_util::future::try_join_all;
 
@@ -21,12 +21,10 @@ use crate::{
         message::Refusal,
         request::{ServerReply, ServerRequest},
     },
+    timing::{BLOCK_LISTING_TIMEOUT, MAX_DOUBLINGS, PAGE_LISTING_TIMEOUT},
 };
 
 const MAX_CONCURRENT_REQUESTS: usize = 8;
-/// Timeouts of an attempt in the first round. Later rounds double them.
-const BLOCK_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
-const PAGE_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A listing in progress. It holds at most one batch of replies, and has no request in flight
 /// between two calls.
@@ -134,14 +132,14 @@ impl ClientCore {
         let request =
             ListChanges { group: state.group, chain: chain.version, comparison, first_hash };
         let timeout = match comparison.granularity {
-            Granularity::Block => BLOCK_ATTEMPT_TIMEOUT,
-            Granularity::Page => PAGE_ATTEMPT_TIMEOUT,
+            Granularity::Block => BLOCK_LISTING_TIMEOUT,
+            Granularity::Page => PAGE_LISTING_TIMEOUT,
         };
         let members: Vec<_> = chain.serving().cloned().collect();
         let mut refusals = Vec::new();
         for member in &members {
             let service = self.service(member.server, &member.address);
-            let deadline = self.world.clock.now() + timeout * (1 << round.min(4));
+            let deadline = self.world.clock.now() + timeout * (1 << round.min(MAX_DOUBLINGS));
             let call = DetachOnDrop::new(&self.world, async move {
                 codec::call(&*service, ServerRequest::ListChanges(request), deadline).await
             });

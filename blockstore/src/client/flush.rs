@@ -5,7 +5,6 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     pin::pin,
     sync::{Arc, atomic::Ordering},
-    time::Duration,
 };
 
 use futures_util::future::{Either, join_all, select};
@@ -27,10 +26,8 @@ use crate::{
         message::Refusal,
         request::{MemberRequest, ServerReply, ServerRequest},
     },
+    timing::FLUSH_ATTEMPT_TIMEOUT,
 };
-
-/// Timeout of one attempt. A server may have much to write.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The groups to flush on one server.
 struct ServerFlush {
@@ -210,7 +207,7 @@ impl ClientCore {
             let service = self.service(server, &batch.address);
             let request =
                 ServerRequest::Member(MemberRequest::Flush { groups: batch.groups.clone() });
-            let limit = deadline.min(self.world.clock.now() + ATTEMPT_TIMEOUT);
+            let limit = deadline.min(self.world.clock.now() + FLUSH_ATTEMPT_TIMEOUT);
             let call = DetachOnDrop::new(&self.world, async move {
                 codec::call(&*service, request, limit).await
             });

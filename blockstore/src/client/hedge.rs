@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
-use crate::disk::BLOCK;
+use crate::{
+    disk::BLOCK,
+    timing::{INITIAL_LARGE_HEDGE_DELAY, INITIAL_SMALL_HEDGE_DELAY, MIN_HEDGE_DELAY},
+};
 
-/// The delay of each class before one of its reads has completed. The first large reads may meet a slow
-/// link, where a hedge delays them all.
-const INITIAL_DELAYS: [Duration; 2] = [Duration::from_millis(40), Duration::from_millis(800)];
-/// A shorter delay would hedge reads that only miss the server's page cache.
-const MIN_DELAY: Duration = Duration::from_millis(10);
+/// The delay of each class before one of its reads has completed.
+const INITIAL_DELAYS: [Duration; 2] = [INITIAL_SMALL_HEDGE_DELAY, INITIAL_LARGE_HEDGE_DELAY];
 
 /// Moving averages of a latency and of its deviation, as TCP keeps them for its round-trip time.
 #[derive(Clone, Copy)]
@@ -34,7 +34,7 @@ impl Hedging {
     pub(super) fn delay(&self, length: u64) -> Duration {
         let class = class_of(length);
         self.latencies[class].map_or(INITIAL_DELAYS[class], |latency| {
-            (2 * latency.mean + 4 * latency.deviation).max(MIN_DELAY)
+            (2 * latency.mean + 4 * latency.deviation).max(MIN_HEDGE_DELAY)
         })
     }
 
@@ -60,7 +60,7 @@ mod tests {
             hedging.record(PAGE, Duration::from_micros(100));
             hedging.record(1 << 20, Duration::from_millis(60));
         }
-        assert_eq!(hedging.delay(PAGE), MIN_DELAY);
+        assert_eq!(hedging.delay(PAGE), MIN_HEDGE_DELAY);
         assert_eq!(hedging.delay(1 << 20).as_millis(), 120);
         hedging.record(1 << 20, Duration::from_secs(9));
         assert!(hedging.delay(1 << 20) > Duration::from_secs(9));

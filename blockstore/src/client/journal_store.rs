@@ -25,6 +25,7 @@ use crate::{
         request::ServerReply,
     },
     quorum::{Batch, JournalStore, Quorum, QuorumJournal, ReplicaSet},
+    timing::MAX_SEAL_TIME,
 };
 
 /// [`Quorum::FourOfSix`] uses this many failure domains, and this many servers in each.
@@ -33,8 +34,6 @@ const SERVERS_PER_ZONE: usize = 2;
 /// How often, and at which interval, the deletion of a replica is attempted.
 const REMOVE_ATTEMPTS: u32 = 30;
 const REMOVE_INTERVAL: Duration = Duration::from_secs(2);
-/// A recovery that lacks a replica says so after this time, however long its client waits for the disk.
-const MAX_SEAL_TIME: Duration = Duration::from_secs(60);
 
 /// The [`JournalStore`] of a cluster.
 pub(super) struct ClusterJournals {

@@ -1,11 +1,8 @@
 //! The writer of a quorum journal.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
-    time::Duration,
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering::Relaxed},
 };
 
 use async_trait::async_trait;
@@ -25,10 +22,9 @@ use crate::{
         request::{ServerReply, ServerRequest},
     },
     quorum::{Batch, QuorumJournal},
+    timing::JOURNAL_ATTEMPT_TIMEOUT,
 };
 
-/// How long a replica may be silent about a request.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Limit on the unanswered requests to one replica. A replica that falls further behind skips
 /// batches, and fetches them from the others.
 const MAX_IN_FLIGHT: usize = 16;
@@ -67,7 +63,7 @@ impl Replica {
     async fn send(&self, op: JournalOp) -> Result<ServerReply, Refusal> {
         let unanswered = Refusal::Waiting(self.server);
         let _permit = self.window.try_acquire().map_err(|_| unanswered.clone())?;
-        let deadline = self.world.clock.now() + REQUEST_TIMEOUT;
+        let deadline = self.world.clock.now() + JOURNAL_ATTEMPT_TIMEOUT;
         let reply =
             codec::call(&*self.service, ServerRequest::Journal(self.id, op), deadline).await;
         let reply = reply.map_err(|_| unanswered)?.into_result()?;

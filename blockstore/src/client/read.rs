@@ -34,11 +34,9 @@ use crate::{
         message::{Freshness, Refusal, page_sums},
         request::{Read, ServerReply, ServerRequest},
     },
+    timing::{MAX_DOUBLINGS, READ_ATTEMPT_TIMEOUT},
 };
 
-/// How long a member may be silent in the first round, unless reads usually take longer. Later rounds
-/// double it.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a server is tried last after it failed to answer or lost to a hedged read.
 const SLOW_SERVER_PENALTY: Duration = Duration::from_secs(2);
 /// A read of this size or more [waits for its turn](super::read_queues).
@@ -277,8 +275,8 @@ impl ClientCore {
         increment(&self.counters.reads, 1);
         let service = self.service(member.server, &member.address);
         let now = self.world.clock.now();
-        let timeout = ATTEMPT_TIMEOUT.max(self.hedging.lock().delay(length));
-        let deadline = now + timeout * (1 << round.min(4));
+        let timeout = READ_ATTEMPT_TIMEOUT.max(self.hedging.lock().delay(length));
+        let deadline = now + timeout * (1 << round.min(MAX_DOUBLINGS));
         let call = DetachOnDrop::new(&self.world, async move {
             if server_verifies {
                 codec::call(&*service, ServerRequest::Read(read), deadline).await

@@ -2,10 +2,7 @@
 //! until it is answered or the session ends. Before the client uses a new chain version, it replays
 //! the writes that the chain may have lost.
 
-use std::{
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::sync::{Arc, atomic::Ordering};
 
 use futures_util::{
     future::{BoxFuture, Either, join_all, select},
@@ -29,10 +26,9 @@ use crate::{
         mutation::{Barrier, Mutation},
         request::{ServerReply, ServerRequest},
     },
+    timing::WRITE_ATTEMPT_TIMEOUT,
 };
 
-/// How long the head of a chain may be silent about an attempt.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Limit on concurrent requests during the replay of one group.
 const MAX_CONCURRENT_REPLAYS: usize = 8;
 
@@ -267,7 +263,7 @@ impl ClientCore {
         let sent = self.world.clock.now();
         // An abandoned call must run to completion, because the server may be in this process.
         let call = DetachOnDrop::new(&self.world, async move {
-            codec::call(&*service, request, sent + ATTEMPT_TIMEOUT).await
+            codec::call(&*service, request, sent + WRITE_ATTEMPT_TIMEOUT).await
         });
         let reply = self.unless_outdated(state, chain.version, call).await;
         let outcome = self.classify_reply(head.server, reply);

@@ -13,9 +13,8 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use world::Time;
 
-use crate::{bug::InternalBug, disk::BLOCK, flow::Flow, ids::Group};
+use crate::{bug::InternalBug, disk::BLOCK, flow::Flow, ids::Group, timing::QUEUE_TIME};
 
-const QUEUE_TIME: Duration = Duration::from_millis(200);
 /// Smaller requests neither wait nor count. On a slow link, large ones shrink to this size.
 pub(super) const MIN_REQUEST: u64 = BLOCK;
 /// Requests shrink until this many fit in the window.

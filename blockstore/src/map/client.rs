@@ -28,14 +28,10 @@ use crate::{
         settings::Setting,
     },
     snapshot::{self, Catalog},
+    timing::{MAP_ATTEMPT_TIMEOUT, MIN_MAP_ATTEMPT_TIMEOUT},
 };
 
-/// The initial timeout of one attempt. It doubles with each round, so that a slow leader eventually
-/// succeeds.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(400);
-/// The lower bound of that timeout when the deadline is near.
-const MIN_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(50);
-/// Limit on how often the timeout doubles.
+/// Limit on how often the timeout of an attempt doubles.
 const MAX_DOUBLINGS: usize = 3;
 
 /// How soon a reply is expected.
@@ -92,8 +88,8 @@ impl MapClient {
             return left;
         }
         // Applies to a single coordinator too, because a reply may be lost.
-        let timeout = ATTEMPT_TIMEOUT * (1 << rounds.min(MAX_DOUBLINGS));
-        timeout.min(left / 4).max(MIN_ATTEMPT_TIMEOUT).min(left)
+        let timeout = MAP_ATTEMPT_TIMEOUT * (1 << rounds.min(MAX_DOUBLINGS));
+        timeout.min(left / 4).max(MIN_MAP_ATTEMPT_TIMEOUT).min(left)
     }
 
     /// Completes when another request finds a new leader other than `node`.

@@ -18,7 +18,7 @@ use self::{segments::Segments, table::Table};
 use super::{
     context::Context,
     fences::FenceState,
-    peers::{ATTEMPT_TIMEOUT, Peers},
+    peers::{PEER_TIMEOUT, Peers},
     space::SpaceAdmission,
     sync_latency::SyncLatency,
 };
@@ -180,7 +180,7 @@ impl Journals {
         known.retain(|member| peers.contains(&member.server));
         for peer in &known {
             let request = ServerRequest::Journal(id, JournalOp::Read { from, by });
-            let deadline = self.context.world.clock.now() + ATTEMPT_TIMEOUT;
+            let deadline = self.context.world.clock.now() + PEER_TIMEOUT;
             let Ok(ServerReply::Batches { batches, copied, .. }) =
                 self.peers.call(peer, request, deadline).await
             else {

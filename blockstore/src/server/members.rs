@@ -10,7 +10,7 @@ use world::Time;
 use super::{
     context::Context,
     local_member::LocalMember,
-    peers::{ATTEMPT_TIMEOUT, Peers},
+    peers::{PEER_TIMEOUT, Peers},
     replica::ChainReplica,
 };
 use crate::{
@@ -55,7 +55,7 @@ impl Members {
         member: &Member,
         request: MemberRequest,
     ) -> Result<ServerReply, Failed> {
-        let deadline = self.context.world.clock.now() + ATTEMPT_TIMEOUT;
+        let deadline = self.context.world.clock.now() + PEER_TIMEOUT;
         let reply = if member.server == self.context.server {
             self.local.handle(request, deadline).await
         } else {

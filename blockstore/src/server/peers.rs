@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// Timeout of a request to another member.
-pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A peer's address, and the handle dialled for that address.
 type Peer = (Address, Arc<dyn Service>);

@@ -38,13 +38,9 @@ use crate::{
     },
     snapshot::Catalog,
     store::{HashRange, StoreError},
+    timing::{FORWARD_ATTEMPT_TIMEOUT, REORDER_TIMEOUT},
 };
 
-/// Timeout of one attempt to forward a mutation.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long an out-of-order mutation waits for its predecessor before the head must resend it.
-/// Waiting mutations occupy the flow-control window that the predecessor needs.
-const REORDER_TIMEOUT: Duration = Duration::from_millis(250);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(250));
 
 /// Orders, applies and forwards the mutations of all chains of a server.
@@ -222,7 +218,7 @@ impl Replication {
             {
                 return false;
             }
-            let deadline = self.context.world.clock.now() + ATTEMPT_TIMEOUT;
+            let deadline = self.context.world.clock.now() + FORWARD_ATTEMPT_TIMEOUT;
             match self.forward_once(replica, ordered, deadline).await {
                 Ok(()) => {
                     *replica.blocked_by.lock() = None;

@@ -28,10 +28,10 @@ use crate::{
         state::advisory::{Control, Step},
     },
     context::{Context, owner::WeakOwner, wait::COORDINATORS},
-    disk::RETRY_INTERVAL,
     error::Error,
     layout::{geometry::InodeNo, span::inodes_in},
     state::State,
+    timing::RETRY_INTERVAL,
     txn::driver::Driver,
 };
 

@@ -7,8 +7,9 @@ use futures_util::{TryStreamExt, stream};
 use crate::{
     bug::InternalBug,
     context::Context,
-    disk::{MAX_CONCURRENT_WRITES, RETRY_INTERVAL, WhenFull},
+    disk::{MAX_CONCURRENT_WRITES, WhenFull},
     error::Error,
+    timing::RETRY_INTERVAL,
 };
 
 impl Context {

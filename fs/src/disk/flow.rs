@@ -5,10 +5,7 @@ use std::time::Duration;
 use blockstore::{VirtualDisk, internal::Direction};
 use world::{Time, World};
 
-use crate::bug::InternalBug;
-
-/// The shortest time without a completed write that counts as a stall.
-pub(crate) const STALL_TIMEOUT: Duration = Duration::from_millis(100);
+use crate::{bug::InternalBug, timing::STALL_TIMEOUT};
 
 /// Completes once the disk's large writes have stalled, counted from `since` at the earliest. The
 /// caller then sends `bytes` again, so the stall must have lasted as long as that would take. A disk

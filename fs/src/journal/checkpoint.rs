@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 use crate::{
     bug::{self, Bug, InternalBug},
     disk::{
-        MAX_CONCURRENT_WRITES, RETRY_INTERVAL, WhenFull,
+        MAX_CONCURRENT_WRITES, WhenFull,
         coalesce::{DiskWrite, coalesce_blocks, coalesce_runs},
     },
     error::Error,
@@ -29,6 +29,7 @@ use crate::{
         state::{CheckpointBatch, CheckpointTick},
         truncations,
     },
+    timing::RETRY_INTERVAL,
 };
 
 /// The ticks that committed quota usage waits for a checkpoint, after which other mounts see it.

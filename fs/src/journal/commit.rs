@@ -1,9 +1,6 @@
 //! Journal commit: appends all uncommitted changes as one record and makes the record durable.
 
-use std::{
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::sync::{Arc, atomic::Ordering};
 
 use blockstore::Offset;
 use lockservice::Mode;
@@ -11,7 +8,6 @@ use tokio::sync::MutexGuard;
 
 use crate::{
     barrier::state::BarrierHold,
-    disk::RETRY_INTERVAL,
     error::Error,
     journal::{
         CHECKPOINT_THRESHOLD, JournalWriter, Prerequisites, Trim,
@@ -20,14 +16,11 @@ use crate::{
     },
     layout::record::{Lsn, MAX_RECORD, Record},
     state::State,
+    timing::{MAX_PACING_DELAY, PACING_HORIZON, RETRY_INTERVAL},
 };
 
 /// Beyond this many bytes in use, the checkpoint is overdue and syncs are paced.
 const PACING_THRESHOLD: u64 = CHECKPOINT_THRESHOLD + MAX_RECORD as u64;
-/// Paced syncs would take this long to fill the rest of the journal, so that they continue while a
-/// dead server delays the checkpoint.
-const PACING_HORIZON: Duration = Duration::from_secs(12);
-const MAX_PACING_DELAY: Duration = Duration::from_millis(500);
 
 /// Where a commit goes first.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -4,7 +4,7 @@
 //! data, and the free extents there are discarded. If that is impossible, its space segments are
 //! [marked as dirty](crate::dirty_segments) instead.
 
-use std::{collections::BTreeSet, ops::Range, time::Duration};
+use std::{collections::BTreeSet, ops::Range};
 
 use blockstore::{CHUNK, Offset, PAGE, SECTOR, VirtualDisk};
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -20,14 +20,13 @@ use crate::{
         write_intents,
     },
     space::dirty_segments,
+    timing::CHAIN_PROBE_TIMEOUT,
 };
 
 /// The most requests in flight.
 const MAX_CONCURRENT_REQUESTS: usize = 16;
 /// The most chunks that a recovery discards itself.
 const MAX_CHUNKS: usize = 256;
-/// A chain that does not answer a read within this time may be down, and is not waited for.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Clears the free extents of `segments`, which the fenced session `dead` holds together with the
 /// journal `slots`. Its journal must be replayed. The caller must flush the disk afterwards.
@@ -97,7 +96,7 @@ async fn discard_free(
         .try_for_each_concurrent(MAX_CONCURRENT_REQUESTS, |chunk| async move {
             disk.read(Offset(chunk * CHUNK), SECTOR).await.map(drop)
         });
-    let Ok(probed) = world.until(world.clock.now() + PROBE_TIMEOUT, probes).await else {
+    let Ok(probed) = world.until(world.clock.now() + CHAIN_PROBE_TIMEOUT, probes).await else {
         return Ok(false);
     };
     probed?;

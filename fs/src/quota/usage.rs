@@ -6,7 +6,7 @@ use futures_util::future::try_join_all;
 use lockservice::SessionId;
 
 use crate::{
-    disk::{RETRY_INTERVAL, slots},
+    disk::slots,
     error::Error,
     journal::Trim,
     layout::{
@@ -18,6 +18,7 @@ use crate::{
         text::TextPage,
     },
     quota::{Quotas, state::ledger::Ledger},
+    timing::RETRY_INTERVAL,
 };
 
 /// Reads page `number` of every ledger. The result is indexed by journal slot.

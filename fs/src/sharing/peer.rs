@@ -12,12 +12,12 @@ use world::internal::Backoff;
 
 use super::message::{Body, Request, Urgency};
 use crate::{
-    disk::RETRY_INTERVAL,
     error::Error,
     handover::state::Phase,
     layout::geometry::InodeNo,
     sharing::{Sharing, appends::AppendTarget},
     state::State,
+    timing::RETRY_INTERVAL,
 };
 
 /// The timeout of one attempt of a request that is repeated until it is answered.

@@ -8,11 +8,11 @@ use lockservice::Span;
 use crate::{
     bug::{self, Bug},
     cache::state::entry::CachedInode,
-    disk::RETRY_INTERVAL,
     error::Error,
     journal::Trim,
     layout::geometry::{InodeNo, journal_lock},
     state::State,
+    timing::RETRY_INTERVAL,
     writeback::Writeback,
 };
 

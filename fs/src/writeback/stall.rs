@@ -14,10 +14,11 @@ use futures_util::future::{Either, select};
 
 use crate::{
     context::Context,
-    disk::flow::{STALL_TIMEOUT, writes_stall},
+    disk::flow::writes_stall,
     error::Error,
     layout::geometry::InodeNo,
     state::State,
+    timing::STALL_TIMEOUT,
     writeback::{Writeback, plan::Plan},
 };
 

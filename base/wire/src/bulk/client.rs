@@ -7,7 +7,6 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
-    time::Duration,
 };
 
 use parking_lot::Mutex;
@@ -25,15 +24,10 @@ use crate::{
     error::{Error, Happened},
     identity::{Identity, Role},
     shutdown::{AbortableStream, Shutdown},
+    timing::{KEEPALIVE_INTERVAL, MAX_PAUSE_IF_ABSENT},
     tls,
     version::Version,
 };
-
-/// With calls in flight, one interval without progress triggers a ping, and a second one closes the
-/// connection.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
-/// The longest pause between two attempts to reach an absent server.
-const MAX_PAUSE: Duration = Duration::from_millis(250);
 
 /// What the deadline of a call limits.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -97,7 +91,7 @@ impl Client {
     #[must_use]
     pub fn new(world: &World, me: Identity, address: Address) -> Self {
         let connector =
-            Connector::new(world, (address.clone(), me.cluster, Role::Block), MAX_PAUSE);
+            Connector::new(world, (address.clone(), me.cluster, Role::Block), MAX_PAUSE_IF_ABSENT);
         Self(Arc::new(Shared {
             world: world.clone(),
             me,

@@ -19,6 +19,7 @@ use crate::{
     identity::{Identity, Role},
     server::ServerHandle,
     shutdown::{AbortableStream, Shutdown},
+    timing::{PAYLOAD_TIMEOUT, STALL_CHECK_INTERVAL},
     tls::{self, Caller, Credentials},
 };
 
@@ -34,11 +35,6 @@ const CLIENT_WINDOWS: (u32, u32) = (64 << 20, 32 << 20);
 const MAX_UNCOUNTED_SIZE: usize = 16 << 10;
 /// The limit on requests in flight per connection.
 const MAX_CONCURRENT_CALLS: u32 = 256;
-/// A peer that reads nothing between two checks at this interval is disconnected.
-const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// A request's payload must advance within this time. It is shorter than the time after which other
-/// clients consider the server dead.
-const PAYLOAD_TIMEOUT: Duration = Duration::from_secs(8);
 /// The bytes that one permit represents.
 pub(crate) const PERMIT_BYTES: u32 = 1 << 10;
 

@@ -25,17 +25,14 @@ use super::{
     paths::{Path, Paths, Route},
     protocol::{ALPN_PROBE, PROBE_BYTES},
 };
-use crate::error::Error;
+use crate::{
+    error::Error,
+    timing::{HEAD_START, PROBE_TIMEOUT, RETURN_HEAD_START, SUSPECT_AFTER},
+};
 
-/// A path is examined when a call or a connection attempt has taken this long, and
-/// [`SLOW_FACTOR`] times as long as a recent probe that has found no fault.
-const SUSPECT_AFTER: Duration = Duration::from_millis(500);
+/// For this long after a probe that has found no fault, a call is suspect only once it has taken
+/// [`SLOW_FACTOR`] times as long as that probe.
 const PROBE_LIFETIME: Duration = Duration::from_secs(30);
-/// A detour is probed only if the direct probe has taken this long.
-const HEAD_START: Duration = Duration::from_millis(250);
-/// The same while a detour is in use. The direct link is then idle, so it seems faster than it was.
-const RETURN_HEAD_START: Duration = Duration::from_millis(25);
-const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 /// A better route may take this many times as long as the fastest one.
 const SLOW_FACTOR: u32 = 4;
 /// To end a detour, a better route may take only this much longer than the fastest one. Load slows

@@ -1,6 +1,6 @@
 //! Opens one TLS connection on a given route.
 
-use std::{io, net::Ipv4Addr, sync::Arc, time::Duration};
+use std::{io, net::Ipv4Addr, sync::Arc};
 
 use rustls::pki_types::ServerName;
 use tokio_rustls::{TlsConnector, client::TlsStream};
@@ -14,11 +14,7 @@ use super::{
     paths::{Path, Paths, Route},
     protocol::{self, ALPN_RELAY, Socket, WRITE_BUFFER_SIZE},
 };
-use crate::{error::Error, pki::CertificateInfo};
-
-/// The time for TCP's own handshake. A new attempt reaches a returning server sooner than the kernel's
-/// later retransmissions would.
-const SOCKET_TIMEOUT: Duration = Duration::from_secs(3);
+use crate::{error::Error, pki::CertificateInfo, timing::SOCKET_TIMEOUT};
 
 pub(super) async fn open_socket(
     world: &World,

@@ -1,6 +1,6 @@
 //! Serves the probes and the detours of other nodes.
 
-use std::{io, time::Duration};
+use std::io;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use world::{Stream, World};
@@ -9,10 +9,8 @@ use super::{
     paths::Paths,
     protocol::{self, PROBE_BYTES},
 };
+use crate::timing::{PROBE_ANSWER_TIMEOUT, RELAY_CONNECT_TIMEOUT};
 
-const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
-/// The time for a client to name its target, and for the connection to that.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const COPY_BUFFER_BYTES: usize = 128 << 10;
 
 pub(super) async fn answer_probe(world: &World, mut client: Box<dyn Stream>) -> io::Result<()> {
@@ -22,7 +20,7 @@ pub(super) async fn answer_probe(world: &World, mut client: Box<dyn Stream>) -> 
         client.write_all(&bytes).await?;
         client.flush().await
     };
-    world.until(world.clock.now() + PROBE_TIMEOUT, echo).await.map_err(io::Error::other)?
+    world.until(world.clock.now() + PROBE_ANSWER_TIMEOUT, echo).await.map_err(io::Error::other)?
 }
 
 /// Connects `client` with the server that it names, until either closes.
@@ -39,7 +37,7 @@ pub(super) async fn relay(
         }
         world.net.connect(&target).await
     };
-    let connected = world.until(world.clock.now() + CONNECT_TIMEOUT, connect).await;
+    let connected = world.until(world.clock.now() + RELAY_CONNECT_TIMEOUT, connect).await;
     let mut server = match connected.map_err(io::Error::other).flatten() {
         Ok(server) => server,
         Err(error) => return protocol::write_result(&mut client, Err(&error.to_string())).await,

@@ -15,7 +15,7 @@ use crate::{
         link::Member,
         request::{ServerReply, ServerRequest},
     },
-    server::peers::ATTEMPT_TIMEOUT,
+    server::peers::PEER_TIMEOUT,
 };
 
 /// The pause between two rounds. A journal is examined once it has not grown for a whole round.
@@ -59,7 +59,7 @@ impl Journals {
             let Some(from) = files.table.lock().complete_until(id) else { return true };
             let read =
                 ServerRequest::Journal(id, JournalOp::Read { from, by: self.context.server });
-            let deadline = self.context.world.clock.now() + ATTEMPT_TIMEOUT;
+            let deadline = self.context.world.clock.now() + PEER_TIMEOUT;
             let (batches, copied) = match self.peers.call(peer, read, deadline).await {
                 Ok(ServerReply::Batches { batches, copied, .. }) if !batches.is_empty() => {
                     (batches, copied)

@@ -15,10 +15,9 @@ use crate::{
     disk::flow::writes_stall,
     error::Error,
     layout::{geometry::journal_start, record::Lsn},
+    timing::HEDGE_DELAY,
 };
 
-/// How long a commit waits for its first route before it may try the other one too.
-const HEDGE_DELAY: Duration = Duration::from_millis(50);
 /// A larger commit tries the chain first, so that its bytes are not written twice.
 const MAX_QUORUM_FIRST_BYTES: u64 = 256 << 10;
 /// After a set could not be opened, this many reviews skip the same servers.
