@@ -16,7 +16,24 @@ use world::Wall;
 use crate::status::{LossKind, Losses, LostFile};
 
 /// An inode and one of its handles.
-pub(crate) type OpenFile = (Ino, u64);
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct OpenFile {
+    pub(crate) ino: Ino,
+    pub(crate) handle: u64,
+}
+
+impl From<(Ino, u64)> for OpenFile {
+    fn from((ino, handle): (Ino, u64)) -> Self {
+        Self { ino, handle }
+    }
+}
+
+/// An inode that has lost changes, and a directory whose tree contains that inode.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct LossInTree {
+    pub(crate) directory: Ino,
+    pub(crate) lost: Ino,
+}
 
 /// The generation of an inode, if it is known.
 type Generation = Option<u64>;
@@ -39,7 +56,7 @@ pub(crate) struct SessionLoss {
     /// The inodes with lost changes.
     pub(crate) changes: BTreeMap<Ino, Generation>,
     /// The new entries of [`Table::losses_below`].
-    pub(crate) below: BTreeMap<(Ino, Ino), Generation>,
+    pub(crate) below: BTreeMap<LossInTree, Generation>,
     /// The handles through which lost advisory locks were taken.
     pub(crate) lock_handles: BTreeSet<u64>,
     /// The open inodes that no longer exist.
@@ -66,9 +83,8 @@ struct Table {
     faults: BTreeMap<OpenFile, LossKind>,
     /// The entries of [`SessionLoss::changes`] that no `fsync` has reported.
     unreported: BTreeMap<Ino, Generation>,
-    /// Pairs of a directory and an inode in its tree that has lost changes, with the directory's
-    /// generation.
-    losses_below: BTreeMap<(Ino, Ino), Generation>,
+    /// Each with the generation of its directory.
+    losses_below: BTreeMap<LossInTree, Generation>,
     /// Changes were lost, and no tool has reported that.
     has_unreported_loss: bool,
     /// `syncfs` has failed for that loss. This is no report, because `sync(2)` discards the error.
@@ -82,8 +98,9 @@ struct Table {
 
 impl Table {
     fn faults_of(&self, ino: Ino) -> impl Iterator<Item = (u64, LossKind)> {
-        let faults = self.faults.range((ino, 0)..=(ino, u64::MAX));
-        faults.map(|((_, handle), kind)| (*handle, *kind))
+        let faults =
+            self.faults.range(OpenFile { ino, handle: 0 }..=OpenFile { ino, handle: u64::MAX });
+        faults.map(|(file, kind)| (file.handle, *kind))
     }
 
     /// Counts the loss of `ino` as reported, and returns it.
@@ -96,7 +113,7 @@ impl Table {
     }
 
     fn add_fault(&mut self, ino: Ino, handle: u64, kind: LossKind) {
-        let fault = self.faults.entry((ino, handle)).or_insert(kind);
+        let fault = self.faults.entry(OpenFile { ino, handle }).or_insert(kind);
         *fault = kind.max(*fault);
     }
 }
@@ -124,7 +141,7 @@ impl Descriptors {
     pub(crate) fn remove(&self, ino: Ino, handle: u64) -> bool {
         let mut table = self.table.lock();
         table.open.remove(&handle);
-        table.faults.remove(&(ino, handle)) != Some(LossKind::Deleted)
+        table.faults.remove(&OpenFile { ino, handle }) != Some(LossKind::Deleted)
     }
 
     fn after_loss<T>(&self, read: impl FnOnce(&mut Table) -> T) -> Option<T> {
@@ -133,7 +150,8 @@ impl Descriptors {
 
     /// Fails if `handle` has lost something.
     pub(crate) fn check(&self, ino: Ino, handle: u64) -> Result<()> {
-        let has_fault = self.after_loss(|table| table.faults.contains_key(&(ino, handle)));
+        let has_fault =
+            self.after_loss(|table| table.faults.contains_key(&OpenFile { ino, handle }));
         if has_fault == Some(true) { Err(Errno::IO) } else { Ok(()) }
     }
 
@@ -145,13 +163,16 @@ impl Descriptors {
     /// Fails unless pages of a mapping may be written. The kernel sends them under any writable
     /// handle of the inode, so one that is intact suffices.
     pub(crate) fn check_mapped_write(&self, ino: Ino, handle: u64) -> Result<()> {
-        let is_refused = self.after_loss(|table| match table.faults.get(&(ino, handle)) {
-            None => false,
-            Some(LossKind::Deleted) => true,
-            Some(_) => !table.open.iter().any(|(other, of)| {
-                *of == ino && other & WRITABLE != 0 && !table.faults.contains_key(&(*of, *other))
-            }),
-        });
+        let is_refused =
+            self.after_loss(|table| match table.faults.get(&OpenFile { ino, handle }) {
+                None => false,
+                Some(LossKind::Deleted) => true,
+                Some(_) => !table.open.iter().any(|(other, of)| {
+                    *of == ino
+                        && other & WRITABLE != 0
+                        && !table.faults.contains_key(&OpenFile { ino, handle: *other })
+                }),
+            });
         if is_refused == Some(true) { Err(Errno::IO) } else { Ok(()) }
     }
 
@@ -179,10 +200,10 @@ impl Descriptors {
     /// Whether the tree of `directory` has lost changes that were not reported. True only once.
     pub(crate) fn take_loss_below(&self, directory: Ino, generation: Generation) -> bool {
         let Table { losses_below, unreported, .. } = &mut *self.table.lock();
-        let losses =
-            losses_below.extract_if((directory, Ino(0))..=(directory, Ino(u64::MAX)), |_, _| true);
-        let current = losses.filter(|((_, lost), of_directory)| {
-            unreported.contains_key(lost) && may_be_same_file(*of_directory, generation)
+        let key = |lost| LossInTree { directory, lost: Ino(lost) };
+        let losses = losses_below.extract_if(key(0)..=key(u64::MAX), |_, _| true);
+        let current = losses.filter(|(loss, of_directory)| {
+            unreported.contains_key(&loss.lost) && may_be_same_file(*of_directory, generation)
         });
         current.count() > 0
     }
@@ -217,7 +238,7 @@ impl Descriptors {
             *worst = kind.max(*worst);
         }
         let Table { losses_below, unreported, .. } = &mut *table;
-        losses_below.retain(|(_, lost), _| unreported.contains_key(lost));
+        losses_below.retain(|loss, _| unreported.contains_key(&loss.lost));
         losses_below.extend(&loss.below);
         unreported.extend(&loss.changes);
         table.has_unreported_loss |= !loss.changes.is_empty();
@@ -268,7 +289,10 @@ impl Descriptors {
     pub(crate) fn export(&self) -> DescriptorTable {
         let table = self.table.lock();
         let handle = |(handle, ino): (&u64, &Ino)| {
-            let fault = table.faults.get(&(*ino, *handle)).map_or(0, |kind| encode_kind(*kind));
+            let fault = table
+                .faults
+                .get(&OpenFile { ino: *ino, handle: *handle })
+                .map_or(0, |kind| encode_kind(*kind));
             OpenHandle { handle: *handle, ino: ino.0, fault }
         };
         let error = |(ino, generation): (&Ino, &Generation)| UnreportedError {
@@ -281,8 +305,11 @@ impl Descriptors {
             kind: encode_kind(file.kind),
             seconds: file.at.seconds,
         };
-        let below =
-            |(&(Ino(directory), Ino(lost)), &generation)| LossBelow { directory, generation, lost };
+        let below = |(loss, &generation): (&LossInTree, _)| LossBelow {
+            directory: loss.directory.0,
+            generation,
+            lost: loss.lost.0,
+        };
         DescriptorTable {
             losses_below: table.losses_below.iter().map(below).collect(),
             handles: table.open.iter().map(handle).collect(),
@@ -297,13 +324,17 @@ impl Descriptors {
 
     /// Replaces the state with that of the previous daemon.
     pub(crate) fn import(&self, from: DescriptorTable) {
-        let fault = |it: &OpenHandle| Some(((Ino(it.ino), it.handle), decode_kind(it.fault)?));
+        let fault = |it: &OpenHandle| {
+            Some((OpenFile { ino: Ino(it.ino), handle: it.handle }, decode_kind(it.fault)?))
+        };
         let file = |it: ListedFile| {
             let (kind, at) = (decode_kind(it.kind)?, Wall { seconds: it.seconds, nanos: 0 });
             Some((Ino(it.ino), LostFile { path: it.path, kind, at, is_open: false }))
         };
         self.has_lost.store(from.total_files > 0, Ordering::Release);
-        let below = |it: &LossBelow| ((Ino(it.directory), Ino(it.lost)), it.generation);
+        let below = |it: &LossBelow| {
+            (LossInTree { directory: Ino(it.directory), lost: Ino(it.lost) }, it.generation)
+        };
         *self.table.lock() = Table {
             losses_below: from.losses_below.iter().map(below).collect(),
             open: from.handles.iter().map(|it| (it.handle, Ino(it.ino))).collect(),
@@ -421,8 +452,8 @@ mod tests {
     }
 
     fn loss_below(directory: u64, lost: Ino) -> SessionLoss {
-        let (changes, below) =
-            ([(lost, Some(5))].into(), [((Ino(directory), lost), Some(1))].into());
+        let changes = [(lost, Some(5))].into();
+        let below = [(LossInTree { directory: Ino(directory), lost }, Some(1))].into();
         SessionLoss { changes, below, ..SessionLoss::default() }
     }
 

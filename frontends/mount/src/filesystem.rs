@@ -25,13 +25,14 @@ use world::{Wall, World};
 use crate::{
     advisory_locks::AdvisoryLocks,
     convert::{caller_in, creator_in, error_out, ino_in, ino_out, kind_in, kind_out},
+    descriptors::OpenFile,
     kernel_cache::{
-        in_flight::ALL,
         inodes::{CachedInode, LookupCounts, aliases::Aliases},
         kernel::Kernel,
         listings::{Listings, PendingLookup},
         names::Target,
         pages::{PageCache, Pages},
+        range::FileRange,
         replies::Replies,
         rights::{Rights, rules::Change},
         stale_retries::StaleRetries,
@@ -135,7 +136,7 @@ impl FileSystem for MountedFs {
 
     fn failing_early(&self, call: fuse::internal::Call) {
         // The kernel assumes that a failed copy has changed nothing.
-        let copied = (call.operation == Operation::CopyRange).then_some(ALL);
+        let copied = (call.operation == Operation::CopyRange).then_some(FileRange::ALL);
         if let Some(range) = self.pages.in_flight.take_write(call.ino, call.id).or(copied) {
             drop(Pages::new(&self.pages, call.ino, range).drop_refused_write(&self.world));
         }
@@ -344,8 +345,8 @@ impl FileSystem for MountedFs {
     }
 
     async fn read(&self, ino: Ino, handle: u64, offset: u64, length: u32) -> Result<Vec<Bytes>> {
-        let range = (offset, offset.saturating_add(length.into()));
-        self.count_read(self.sessions.read((ino, handle), range).await)
+        let range = FileRange::at(offset, length.into());
+        self.count_read(self.sessions.read(OpenFile { ino, handle }, offset, range.len()).await)
     }
 
     async fn read_into_cache(
@@ -356,8 +357,8 @@ impl FileSystem for MountedFs {
         length: u32,
         process: Process,
     ) -> Result<Vec<Bytes>> {
-        let range = (offset, offset.saturating_add(length.into()));
-        self.count_read(self.pages.read_pages((ino, handle), range, process).await)
+        let range = FileRange::at(offset, length.into());
+        self.count_read(self.pages.read_pages(OpenFile { ino, handle }, range, process).await)
     }
 
     async fn write(
@@ -381,7 +382,7 @@ impl FileSystem for MountedFs {
         process: Process,
     ) -> Result<u64> {
         self.monitor.written_bytes.add(bytes.len() as u64);
-        self.write_file((ino, handle), offset, bytes, options, process).await
+        self.write_file(OpenFile { ino, handle }, offset, bytes, options, process).await
     }
 
     async fn flush(&self, ino: Ino, handle: u64) -> Result<()> {

@@ -18,8 +18,8 @@ use crate::{
     error::Error,
     filesystem::MountedFs,
     kernel_cache::{
-        in_flight::ALL,
         inodes::{cached_file::RangeState, known_rights::KnownRights},
+        range::FileRange,
         timing::REPLY_DELAY,
     },
     lifecycle::{Mount, new_mounted_fs},
@@ -193,7 +193,7 @@ pub async fn take_over(
 /// Adds an invalid range, and replaces the task of the old daemon that would have removed it.
 fn restore_range(mount: &Mount, ino: Ino, saved: &SavedRange) {
     let MountedFs { world, lookups, .. } = &*mount.mounted;
-    let range = (saved.from, saved.to);
+    let range = FileRange::new(saved.from, saved.to.max(saved.from));
     if saved.is_zeroing {
         let id = lookups.add_invalid(ino, range, RangeState::Zeroing);
         let (lookups, zeroed) = (Arc::clone(lookups), world.clock.sleep(REPLY_DELAY));
@@ -204,7 +204,7 @@ fn restore_range(mount: &Mount, ino: Ino, saved: &SavedRange) {
         return;
     }
     lookups.add_invalid(ino, range, RangeState::Cached);
-    if saved.is_dropping || range == ALL {
+    if saved.is_dropping || range == FileRange::ALL {
         let invalidator = Arc::clone(&mount.invalidator);
         world.spawn("finish invalidation", async move {
             invalidator.drop_pages(ino_in(ino), &|| None).await;

@@ -23,6 +23,7 @@
 //! | Module | Role |
 //! |---|---|
 //! | [`timing`] | Every assumption about how fast the kernel is |
+//! | [`range`] | Byte ranges of a file |
 //! | [`kernel`] | What the mount can tell and ask the kernel |
 //! | [`in_flight`] | The pages that pending requests have locked |
 //! | [`inodes`] | What the kernel may have cached of each inode: size, pages and owner |
@@ -45,6 +46,7 @@ pub(crate) mod lifetimes;
 pub(crate) mod listings;
 pub(crate) mod names;
 pub(crate) mod pages;
+pub(crate) mod range;
 pub(crate) mod replies;
 pub(crate) mod rights;
 pub(crate) mod stale_retries;

@@ -270,12 +270,13 @@ impl Sessions {
 
     pub(crate) async fn read(
         &self,
-        (ino, handle): OpenFile,
-        (from, to): (u64, u64),
+        OpenFile { ino, handle }: OpenFile,
+        offset: u64,
+        length: u64,
     ) -> Result<Vec<Bytes>> {
         let read = |fs: Arc<Fs>| async move {
             self.check_descriptor(ino, handle)?;
-            fs.read(ino_in(ino), from, to - from).await
+            fs.read(ino_in(ino), offset, length).await
         };
         self.retry(&[ino], read).await.map_err(error_out)
     }

@@ -15,6 +15,7 @@ use super::MountedFs;
 use crate::{
     convert::{error_out, ino_in},
     descriptors::NOT_SYNCHRONOUS,
+    kernel_cache::range::FileRange,
 };
 
 /// The bytes of one step.
@@ -44,7 +45,7 @@ pub(super) async fn copy_range(mount: &MountedFs, request: CopyRange) -> Result<
     if copy.done == 0 {
         return result.map(|()| 0);
     }
-    let written = (request.target_offset, request.target_offset + copy.done);
+    let written = FileRange::at(request.target_offset, copy.done);
     mount.pages.announce_write(target, written, false).await;
     Ok(copy.done as u32)
 }
@@ -89,7 +90,7 @@ impl Copier<'_> {
     async fn copy_data(&mut self, length: u64) -> Result<bool> {
         let CopyRange { source, source_offset, target, target_offset, .. } = self.request;
         let from = source_offset + self.done;
-        let mut pieces = self.mount.sessions.read(source, (from, from + length)).await?;
+        let mut pieces = self.mount.sessions.read(source.into(), from, length).await?;
         self.mount.fs().drop_behind(ino_in(source.0), from, length);
         let bytes = match pieces.len() {
             0 => return Ok(false),
@@ -97,7 +98,7 @@ impl Copier<'_> {
             _ => world::buffer::concatenate(&pieces),
         };
         let (copied, options) = (bytes.len() as u64, WriteOptions::default());
-        self.mount.write_to_fs(target, target_offset + self.done, bytes, options).await?;
+        self.mount.write_to_fs(target.into(), target_offset + self.done, bytes, options).await?;
         self.done += copied;
         self.data_bytes += copied;
         if self.data_bytes % STEP_BYTES < copied {

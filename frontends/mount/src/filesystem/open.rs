@@ -20,7 +20,7 @@ use super::{MountedFs, calling_process};
 use crate::{
     convert::{creator_in, ino_in, ino_out},
     descriptors::{DIRECT, NOT_SYNCHRONOUS, WRITABLE},
-    kernel_cache::{in_flight::ALL, rights::rules::Change},
+    kernel_cache::{range::FileRange, rights::rules::Change},
 };
 
 pub(super) const fn is_direct(handle: u64) -> bool {
@@ -92,7 +92,7 @@ impl MountedFs {
     pub(super) async fn open_file(&self, ino: Ino, flags: OpenFlags) -> Result<Opened> {
         // A revocation may have missed an inode that the kernel had not instantiated yet.
         if self.lookups.with(ino, |inode| inode.file.is_all_invalid()) == Some(true) {
-            Box::pin(self.pages.invalidate_pages(ino, ALL)).await;
+            Box::pin(self.pages.invalidate_pages(ino, FileRange::ALL)).await;
         }
         let open = |fs: Arc<Fs>| async move {
             let ino = ino_in(ino);
@@ -173,7 +173,7 @@ impl MountedFs {
         drop(self.sessions.fs.read());
         let Some(mappable) = self.sessions.lost_locks.close(handle) else { return };
         for ino in mappable.iter() {
-            Box::pin(self.pages.invalidate_pages(*ino, ALL)).await;
+            Box::pin(self.pages.invalidate_pages(*ino, FileRange::ALL)).await;
         }
         self.sessions.lost_locks.remove(handle);
     }

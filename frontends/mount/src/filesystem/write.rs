@@ -14,9 +14,7 @@ use crate::{
     convert::{allocate_in, error_out, ino_in},
     descriptors::OpenFile,
     kernel_cache::{
-        in_flight::{ALL, IoKind},
-        inodes::cached_file::RangeState,
-        pages::Pages,
+        in_flight::IoKind, inodes::cached_file::RangeState, pages::Pages, range::FileRange,
     },
 };
 
@@ -24,7 +22,7 @@ impl MountedFs {
     /// Serves a WRITE. Returns the offset that was written.
     pub(super) async fn write_file(
         &self,
-        file @ (ino, handle): OpenFile,
+        file @ OpenFile { ino, handle }: OpenFile,
         offset: u64,
         bytes: Bytes,
         options: WriteOptions,
@@ -35,9 +33,9 @@ impl MountedFs {
             return self.write_buffered(file, offset, bytes, options, process).await;
         }
         let is_direct = open::is_direct(handle);
-        let range = (offset, offset.saturating_add(bytes.len() as u64));
+        let range = FileRange::at(offset, bytes.len() as u64);
         let known = self.pages.note_write(ino, options);
-        let extends_known_size = range.1 > known
+        let extends_known_size = range.end() > known
             && self.sessions.fs.read().cached_size(ino_in(ino)).is_some_and(|size| size <= known);
         let at = if is_direct {
             self.write_direct(file, offset, bytes, options, process).await?
@@ -48,7 +46,7 @@ impl MountedFs {
         if at == offset && (extends_known_size || !is_direct) {
             self.lookups.with(ino, |inode| {
                 if extends_known_size {
-                    inode.file.confirm_size(range.1);
+                    inode.file.confirm_size(range.end());
                 }
                 if !is_direct {
                     inode.file.note_buffered_write(range);
@@ -66,7 +64,7 @@ impl MountedFs {
     /// A write from the page cache. Returns the offset that was written.
     async fn write_buffered(
         &self,
-        file @ (ino, handle): OpenFile,
+        file @ OpenFile { ino, handle }: OpenFile,
         offset: u64,
         bytes: Bytes,
         options: WriteOptions,
@@ -92,7 +90,7 @@ impl MountedFs {
         };
         let written = written.await;
         if written.is_err() {
-            let pages = Pages::new(&self.pages, ino, (offset, offset.saturating_add(length)));
+            let pages = Pages::new(&self.pages, ino, FileRange::at(offset, length));
             if options.mapped {
                 Box::pin(pages.drop_refused_stores(&self.world)).await;
             } else {
@@ -101,7 +99,7 @@ impl MountedFs {
         }
         // Invalidate if the kernel cached an append at the wrong offset, or if a revocation skipped
         // this write.
-        let misplaced = written.is_ok_and(|at| at != offset).then_some(ALL);
+        let misplaced = written.is_ok_and(|at| at != offset).then_some(FileRange::ALL);
         if let Some(range) = misplaced.or(io.finish()) {
             self.lookups.add_invalid(ino, range, RangeState::Dropping);
             self.world.spawn("deferred invalidation", self.pages.invalidate_pages(ino, range));
@@ -113,7 +111,7 @@ impl MountedFs {
     /// or file capabilities for it. Returns the offset that was written.
     async fn write_direct(
         &self,
-        file @ (ino, handle): OpenFile,
+        file @ OpenFile { ino, handle }: OpenFile,
         offset: u64,
         bytes: Bytes,
         options: WriteOptions,
@@ -134,7 +132,7 @@ impl MountedFs {
             || at != offset
             || !self.kernel.abilities().drops_before_writing
         {
-            self.pages.invalidate_pages(ino, (at, at + length)).await;
+            self.pages.invalidate_pages(ino, FileRange::at(at, length)).await;
         }
         Ok(at)
     }
@@ -154,7 +152,7 @@ impl MountedFs {
         };
         if mode_changed {
             // With its cached mode, the kernel would still execute the new contents as setuid.
-            self.pages.invalidate_pages(ino, ALL).await;
+            self.pages.invalidate_pages(ino, FileRange::ALL).await;
         }
         Ok(())
     }
@@ -244,25 +242,21 @@ impl MountedFs {
             if start >= end {
                 return found.map_err(error_out);
             }
-            self.pages.invalidate_pages(ino, (start, end)).await;
+            self.pages.invalidate_pages(ino, FileRange::new(start, end)).await;
             flushed = end;
         }
     }
 
     pub(super) async fn write_to_fs(
         &self,
-        (ino, handle): OpenFile,
+        file @ OpenFile { ino, handle }: OpenFile,
         offset: u64,
         bytes: Bytes,
         options: WriteOptions,
     ) -> Result<u64> {
         let sync = options.sync || self.synchronous;
         if options.mapped {
-            return self
-                .sessions
-                .write_mapped((ino, handle), offset, bytes, sync)
-                .await
-                .map(|()| offset);
+            return self.sessions.write_mapped(file, offset, bytes, sync).await.map(|()| offset);
         }
         let bytes = &bytes;
         let write = |fs: Arc<Fs>| async move {

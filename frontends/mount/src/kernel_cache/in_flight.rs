@@ -13,6 +13,7 @@
 
 use std::{
     collections::BTreeMap,
+    ops::RangeInclusive,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -23,13 +24,10 @@ use fuse::Ino;
 use parking_lot::Mutex;
 use world::Time;
 
+use crate::kernel_cache::range::FileRange;
+
 /// How far before the end of a file a size hint may start.
 const SIZE_HINT_BYTES: u64 = 1 << 20;
-
-/// A half-open byte range of a file.
-pub(crate) type Range = (u64, u64);
-/// All pages of a file.
-pub(crate) const ALL: Range = (0, u64::MAX);
 
 /// The kind of a request in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,13 +41,35 @@ pub(crate) enum IoKind {
     MappedWrite,
 }
 
+/// Pages of a request in flight.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct PendingPages {
+    /// Identifies the request. Later requests have larger numbers.
+    pub(crate) id: u64,
+    pub(crate) kind: IoKind,
+    pub(crate) range: FileRange,
+}
+
+/// Orders the requests by inode.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct IoKey {
+    ino: Ino,
+    id: u64,
+}
+
+impl IoKey {
+    const fn all_of(ino: Ino) -> RangeInclusive<Self> {
+        Self { ino, id: 0 }..=Self { ino, id: u64::MAX }
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 struct PendingIo {
     id: u64,
     /// The kernel's number for the request.
     request: Option<u64>,
     /// The locked range, rounded out to whole pages.
-    range: Range,
+    range: FileRange,
     kind: IoKind,
     started: Time,
     /// A revocation skipped the range, so the request must invalidate it on completion.
@@ -59,19 +79,19 @@ struct PendingIo {
 /// The READs and WRITEs in flight on a mount.
 pub(crate) struct InFlightIo {
     page_size: u64,
-    requests: Mutex<BTreeMap<(Ino, u64), PendingIo>>,
+    requests: Mutex<BTreeMap<IoKey, PendingIo>>,
     next_id: AtomicU64,
 }
 
 /// Registers a request until it is dropped or [`IoGuard::finish`] is called.
 pub(crate) struct IoGuard {
     in_flight: Arc<InFlightIo>,
-    key: (Ino, u64),
+    key: IoKey,
 }
 
 impl IoGuard {
     /// Unregisters the request. Returns the range to invalidate if a revocation skipped this write.
-    pub(crate) fn finish(self) -> Option<Range> {
+    pub(crate) fn finish(self) -> Option<FileRange> {
         let io = self.in_flight.requests.lock().remove(&self.key)?;
         (io.kind != IoKind::Read && io.deferred).then_some(io.range)
     }
@@ -97,55 +117,64 @@ impl InFlightIo {
         kind: IoKind,
     ) -> IoGuard {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        let range = whole_pages((from, from.saturating_add(length)), self.page_size);
+        let range = FileRange::at(from, length).whole_pages(self.page_size);
         let request = fuse::internal::current_call().map(|call| call.id);
         let io = PendingIo { id, request, range, kind, started: now, deferred: false };
-        self.requests.lock().insert((ino, id), io);
-        IoGuard { in_flight: self.clone(), key: (ino, id) }
+        let key = IoKey { ino, id };
+        let earlier = self.requests.lock().insert(key, io);
+        assert!(earlier.is_none(), "two requests have the same number");
+        IoGuard { in_flight: self.clone(), key }
     }
 
     fn of_inode(
-        requests: &BTreeMap<(Ino, u64), PendingIo>,
+        requests: &BTreeMap<IoKey, PendingIo>,
         ino: Ino,
     ) -> impl Iterator<Item = &PendingIo> {
-        requests.range((ino, 0)..=(ino, u64::MAX)).map(|(_, io)| io)
+        requests.range(IoKey::all_of(ino)).map(|(_, io)| io)
     }
 
-    /// The IDs and ranges of the requests on `ino` that overlap `range`.
-    pub(crate) fn overlapping(&self, ino: Ino, range: Range) -> Vec<(u64, Range)> {
+    /// All pages of the requests on `ino` that overlap `range`.
+    pub(crate) fn overlapping(&self, ino: Ino, range: FileRange) -> Vec<PendingPages> {
         let requests = self.requests.lock();
-        let overlaps = |io: &&PendingIo| io.range.0 < range.1 && range.0 < io.range.1;
-        Self::of_inode(&requests, ino).filter(overlaps).map(|io| (io.id, io.range)).collect()
+        let overlapping = Self::of_inode(&requests, ino).filter(|io| io.range.overlaps(range));
+        overlapping.map(|io| PendingPages { id: io.id, kind: io.kind, range: io.range }).collect()
     }
 
     /// The last page of `range` at which a pass over it can wait for a request that began before
     /// `cutoff`.
-    pub(crate) fn last_blocking_page(&self, ino: Ino, range: Range, cutoff: Time) -> Option<u64> {
-        let (from, to) = whole_pages(range, self.page_size);
-        let blocks = |io: &&PendingIo| io.started < cutoff && io.range.0 < to && from < io.range.1;
+    pub(crate) fn last_blocking_page(
+        &self,
+        ino: Ino,
+        range: FileRange,
+        cutoff: Time,
+    ) -> Option<u64> {
+        let pages = range.whole_pages(self.page_size);
+        let blocks = |io: &&PendingIo| io.started < cutoff && io.range.overlaps(pages);
         Self::of_inode(&self.requests.lock(), ino)
             .filter(blocks)
-            .map(|io| io.range.0.max(from))
+            .map(|io| io.range.start().max(pages.start()))
             .max()
     }
 
-    /// The IDs of the requests on `ino`, with their kinds and the only pages that they can have
-    /// locked. The kernel unlocks each up-to-date page of a write, and ends the WRITE at any other.
-    pub(crate) fn locked_pages(&self, ino: Ino) -> Vec<(u64, IoKind, Range)> {
-        let locked = |io: &PendingIo| match io.kind {
-            IoKind::Read => (io.id, io.kind, io.range),
-            _ => (io.id, io.kind, (io.range.1.saturating_sub(self.page_size), io.range.1)),
+    /// The only pages that each request on `ino` can have locked. The kernel unlocks each up-to-date
+    /// page of a write, and ends the WRITE at any other.
+    pub(crate) fn locked_pages(&self, ino: Ino) -> Vec<PendingPages> {
+        let locked = |io: &PendingIo| {
+            let end = io.range.end();
+            let last_page = FileRange::new(end.saturating_sub(self.page_size), end);
+            let range = if io.kind == IoKind::Read { io.range } else { last_page };
+            PendingPages { id: io.id, kind: io.kind, range }
         };
         Self::of_inode(&self.requests.lock(), ino).map(locked).collect()
     }
 
     /// Unregisters the kernel's `request` if it is a write, and returns its range. After an early
     /// error it locks no page, although its operation may wait on.
-    pub(crate) fn take_write(&self, ino: Ino, request: u64) -> Option<Range> {
+    pub(crate) fn take_write(&self, ino: Ino, request: u64) -> Option<FileRange> {
         let mut requests = self.requests.lock();
         let is_write = |io: &&PendingIo| io.request == Some(request) && io.kind != IoKind::Read;
         let id = Self::of_inode(&requests, ino).find(is_write)?.id;
-        requests.remove(&(ino, id)).map(|io| io.range)
+        requests.remove(&IoKey { ino, id }).map(|io| io.range)
     }
 
     /// Whether an [`IoKind::MappedWrite`] to `ino` is in flight.
@@ -158,7 +187,7 @@ impl InFlightIo {
     /// or never waits for a revocation.
     pub(crate) fn defer_invalidation(&self, ino: Ino, id: u64, on_write: impl FnOnce()) -> bool {
         let mut requests = self.requests.lock();
-        let Some(io) = requests.get_mut(&(ino, id)) else { return false };
+        let Some(io) = requests.get_mut(&IoKey { ino, id }) else { return false };
         io.deferred = true;
         if io.kind == IoKind::Write {
             on_write();
@@ -167,9 +196,9 @@ impl InFlightIo {
     }
 
     /// The [locked pages](Self::locked_pages) of the requests that may be waiting for a revocation.
-    pub(crate) fn blocking(&self, ino: Ino) -> Vec<(u64, IoKind, Range)> {
+    pub(crate) fn blocking(&self, ino: Ino) -> Vec<PendingPages> {
         let mut locked = self.locked_pages(ino);
-        locked.retain(|(_, kind, _)| *kind != IoKind::MappedWrite);
+        locked.retain(|pages| pages.kind != IoKind::MappedWrite);
         locked
     }
 
@@ -178,7 +207,7 @@ impl InFlightIo {
     pub(crate) fn defer_older_than(&self, ino: Ino, cutoff: Time) -> bool {
         let mut any = false;
         let mut requests = self.requests.lock();
-        for (_, io) in requests.range_mut((ino, 0)..=(ino, u64::MAX)) {
+        for (_, io) in requests.range_mut(IoKey::all_of(ino)) {
             if io.started <= cutoff && io.kind != IoKind::MappedWrite {
                 io.deferred = true;
                 any = true;
@@ -188,35 +217,17 @@ impl InFlightIo {
     }
 }
 
-/// Rounds a range out to whole pages.
-pub(crate) const fn whole_pages((from, to): Range, page_size: u64) -> Range {
-    (from / page_size * page_size, to.div_ceil(page_size).saturating_mul(page_size))
-}
-
 /// The offset of a page near the end of a file of `size` bytes that is outside all `locked` ranges.
-pub(crate) fn unlocked_page(size: u64, locked: &[(u64, Range)], page_size: u64) -> Option<u64> {
+pub(crate) fn unlocked_page(size: u64, locked: &[PendingPages], page_size: u64) -> Option<u64> {
     let last = size.checked_sub(1)? / page_size;
     let first = (last + 1).saturating_sub(SIZE_HINT_BYTES / page_size);
     let pages = (first..=last).rev().map(|page| page * page_size);
-    pages.into_iter().find(|at| !locked.iter().any(|(_, (from, to))| (*from..*to).contains(at)))
+    pages.into_iter().find(|at| !locked.iter().any(|it| it.range.contains(*at)))
 }
 
-/// The parts of `range` outside all `locked` ranges.
-pub(crate) fn subtract(range: Range, locked: &[(u64, Range)]) -> Vec<Range> {
-    let mut sorted: Vec<Range> = locked.iter().map(|(_, range)| *range).collect();
-    sorted.sort_unstable();
-    let mut remaining = Vec::new();
-    let mut at = range.0;
-    for (from, to) in sorted {
-        if from.min(range.1) > at {
-            remaining.push((at, from.min(range.1)));
-        }
-        at = at.max(to);
-    }
-    if at < range.1 {
-        remaining.push((at, range.1));
-    }
-    remaining
+/// The parts of a file that are outside all `locked` ranges.
+pub(crate) fn unlocked_ranges(locked: &[PendingPages]) -> Vec<FileRange> {
+    FileRange::ALL.without(locked.iter().map(|it| it.range))
 }
 
 #[cfg(test)]
@@ -226,9 +237,15 @@ mod tests {
     use fuse::Ino;
     use world::Time;
 
-    use super::{InFlightIo, IoKind, subtract, unlocked_page};
+    use super::{FileRange, InFlightIo, IoKind, PendingPages, unlocked_page, unlocked_ranges};
 
-    const ALL: (u64, u64) = (0, u64::MAX);
+    fn range(start: u64, end: u64) -> FileRange {
+        FileRange::new(start, end)
+    }
+
+    fn reading(start: u64, end: u64) -> [PendingPages; 1] {
+        [PendingPages { id: 1, kind: IoKind::Read, range: range(start, end) }]
+    }
 
     #[test]
     fn locked_ranges_are_skipped_by_page() {
@@ -236,11 +253,14 @@ mod tests {
         let write = in_flight.begin(Time::ZERO, Ino(7), 5000, 10, IoKind::Write);
         let _read = in_flight.begin(Time::ZERO, Ino(7), 16384, 4096, IoKind::Read);
         let _other = in_flight.begin(Time::ZERO, Ino(8), 0, 1, IoKind::Read);
-        let locked = in_flight.overlapping(Ino(7), ALL);
-        assert_eq!(subtract(ALL, &locked), [(0, 4096), (8192, 16384), (20480, u64::MAX)]);
-        assert_eq!(subtract((4096, 8192), &locked), []);
+        let locked = in_flight.overlapping(Ino(7), FileRange::ALL);
+        assert_eq!(
+            unlocked_ranges(&locked),
+            [range(0, 4096), range(8192, 16384), range(20480, u64::MAX)]
+        );
+        assert_eq!(range(4096, 8192).without(locked.iter().map(|it| it.range)), []);
         drop(write);
-        assert_eq!(in_flight.overlapping(Ino(7), (0, 16384)), []);
+        assert_eq!(in_flight.overlapping(Ino(7), range(0, 16384)), []);
     }
 
     #[test]
@@ -249,19 +269,19 @@ mod tests {
         assert_eq!(unlocked_page(0, &[]), None);
         assert_eq!(unlocked_page(1, &[]), Some(0));
         assert_eq!(unlocked_page(8193, &[]), Some(8192));
-        assert_eq!(unlocked_page(8193, &[(1, (4096, u64::MAX))]), Some(0));
-        assert_eq!(unlocked_page(4096, &[(1, (0, 4096))]), None);
-        assert_eq!(unlocked_page(10 << 20, &[(1, ((9 << 20), u64::MAX))]), None);
+        assert_eq!(unlocked_page(8193, &reading(4096, u64::MAX)), Some(0));
+        assert_eq!(unlocked_page(4096, &reading(0, 4096)), None);
+        assert_eq!(unlocked_page(10 << 20, &reading(9 << 20, u64::MAX)), None);
     }
 
     #[test]
     fn large_pages_are_skipped_whole() {
         let in_flight = Arc::new(InFlightIo::new(65_536));
         let _write = in_flight.begin(Time::ZERO, Ino(7), 70_000, 10, IoKind::Write);
-        let locked = in_flight.overlapping(Ino(7), ALL);
-        assert_eq!(subtract(ALL, &locked), [(0, 65_536), (131_072, u64::MAX)]);
+        let locked = in_flight.overlapping(Ino(7), FileRange::ALL);
+        assert_eq!(unlocked_ranges(&locked), [range(0, 65_536), range(131_072, u64::MAX)]);
         assert_eq!(unlocked_page(100_000, &locked, 65_536), Some(0));
-        assert_eq!(unlocked_page(10 << 20, &[(1, (9 << 20, u64::MAX))], 65_536), None);
+        assert_eq!(unlocked_page(10 << 20, &reading(9 << 20, u64::MAX), 65_536), None);
     }
 
     #[test]
@@ -272,7 +292,7 @@ mod tests {
         assert!(!in_flight.defer_older_than(Ino(7), Time(4)));
         assert!(in_flight.defer_older_than(Ino(7), Time(5)));
         assert_eq!(read.finish(), None);
-        assert_eq!(write.finish(), Some((0, 4096)));
+        assert_eq!(write.finish(), Some(range(0, 4096)));
         let fresh = in_flight.begin(Time(6), Ino(7), 0, 10, IoKind::Write);
         assert_eq!(fresh.finish(), None);
     }
@@ -290,7 +310,11 @@ mod tests {
             let request = in_flight.begin(Time::ZERO, Ino(7), 5000, 10, kind);
             assert_eq!(in_flight.blocking(Ino(7)).len(), usize::from(can_wait), "{kind:?}");
             assert_eq!(in_flight.defer_older_than(Ino(7), Time(1)), can_wait, "{kind:?}");
-            assert_eq!(request.finish(), invalidates_later.then_some((4096, 8192)), "{kind:?}");
+            assert_eq!(
+                request.finish(),
+                invalidates_later.then_some(range(4096, 8192)),
+                "{kind:?}"
+            );
         }
     }
 }

@@ -18,13 +18,13 @@ use world::Time;
 use crate::{
     bug::InternalBug,
     kernel_cache::{
-        in_flight::{Range, whole_pages},
         inodes::{
             aliases::Aliases,
             cached_file::{CachedFile, RangeId, RangeState},
             known_rights::KnownRights,
             sharing::Sharing,
         },
+        range::FileRange,
     },
     saved::SavedInode,
     sessions::KnownFiles,
@@ -149,7 +149,7 @@ impl LookupCounts {
         self.next_range.fetch_add(1, Ordering::SeqCst)
     }
 
-    pub(crate) fn add_invalid(&self, ino: Ino, range: Range, state: RangeState) -> RangeId {
+    pub(crate) fn add_invalid(&self, ino: Ino, range: FileRange, state: RangeState) -> RangeId {
         let id = self.next_range();
         self.with(ino, |inode| inode.file.add(id, range, state));
         id
@@ -161,15 +161,15 @@ impl LookupCounts {
     }
 
     /// Notes the end of an invalidation of `range` that began after `next` was allocated.
-    pub(crate) fn note_dropped(&self, ino: Ino, range: Range, next: RangeId) {
-        let pages = whole_pages(range, fuse::page_size());
+    pub(crate) fn note_dropped(&self, ino: Ino, range: FileRange, next: RangeId) {
+        let pages = range.whole_pages(fuse::page_size());
         if self.with(ino, |inode| inode.file.note_dropped(pages, next)) != Some(false) {
             self.changed.notify_waiters();
         }
     }
 
     /// Whether a READ may be answered so that the kernel fills `padding` with zeros. If so, it must be.
-    pub(crate) fn try_pad(&self, ino: Ino, padding: Range) -> bool {
+    pub(crate) fn try_pad(&self, ino: Ino, padding: FileRange) -> bool {
         self.with(ino, |it| it.file.try_pad(self.next_range(), padding)) != Some(false)
     }
 
@@ -195,11 +195,11 @@ impl LookupCounts {
     }
 
     /// Notes a READ for the page cache. The kernel has no valid pages in `range`.
-    pub(crate) fn note_read(&self, ino: Ino, range: Range) {
+    pub(crate) fn note_read(&self, ino: Ino, range: FileRange) {
         let has_changed = self.with(ino, |inode| {
             inode.read = true;
             inode.note_size_use();
-            inode.file.note_read(whole_pages(range, fuse::page_size()))
+            inode.file.note_read(range.whole_pages(fuse::page_size()))
         });
         if has_changed != Some(false) {
             self.changed.notify_waiters();

@@ -20,12 +20,13 @@ use crate::{
     convert::{ino_in, ino_out},
     held_writes::HeldWrites,
     kernel_cache::{
-        in_flight::{ALL, InFlightIo, Range, subtract},
+        in_flight::{InFlightIo, PendingPages, unlocked_ranges},
         inodes::{LookupCounts, cached_file::RangeState},
         kernel::{Notifier, invalidate_fully},
         listings::Listings,
         names::Names,
         pages::size_hints::SizeHints,
+        range::FileRange,
         timing::{INSTANTIATE_TIMEOUT, REPLY_DELAY},
     },
     sessions::KnownFiles as _,
@@ -75,9 +76,9 @@ impl Invalidator {
             inode.sharing.note_shared(self.world.clock.now());
             inode.has_long_attributes = false;
         });
-        let pending = self.in_flight.overlapping(ino, ALL);
+        let pending = self.in_flight.overlapping(ino, FileRange::ALL);
         self.size_hints.send(&self.notifier, ino, size, &pending).await;
-        for range in subtract(ALL, &pending) {
+        for range in unlocked_ranges(&pending) {
             self.invalidate_range(ino, range).await;
         }
         if pending.is_empty() {
@@ -87,7 +88,7 @@ impl Invalidator {
         // remaining requests either wait for the lock or are slow. The file system detects a slow
         // one and invalidates again.
         invalidate_fully(&self.notifier, ino, Invalidation::attributes(), self.timeout).await;
-        for (id, range) in pending {
+        for PendingPages { id, range, .. } in pending {
             if !self.defer_invalidation(ino, id, range) {
                 self.invalidate_range(ino, range).await;
             }
@@ -95,7 +96,7 @@ impl Invalidator {
     }
 
     /// See [`InFlightIo::defer_invalidation`].
-    fn defer_invalidation(&self, ino: Ino, id: u64, range: Range) -> bool {
+    fn defer_invalidation(&self, ino: Ino, id: u64, range: FileRange) -> bool {
         // The kernel does not lock every page of a write, so a read could find this one.
         let hide = || _ = self.lookups.add_invalid(ino, range, RangeState::Dropping);
         self.in_flight.defer_invalidation(ino, id, hide)
@@ -106,7 +107,7 @@ impl Invalidator {
     /// reports no such inode while its lookup count is nonzero, retry. That process may in turn wait
     /// for this revocation, so the retries continue in the background after a while. That is soon if
     /// the process may be listing a directory behind a lookup that waits.
-    async fn invalidate_range(&self, ino: Ino, range: Range) {
+    async fn invalidate_range(&self, ino: Ino, range: FileRange) {
         let (clock, pause) = (&self.world.clock, INSTANTIATE_RETRY_INTERVAL);
         let deadline = clock.now() + INSTANTIATE_TIMEOUT;
         loop {
@@ -119,17 +120,23 @@ impl Invalidator {
             }
         }
         // An open invalidates this range first.
-        self.lookups.add_invalid(ino, ALL, RangeState::Cached);
+        self.lookups.add_invalid(ino, FileRange::ALL, RangeState::Cached);
         let this = self.clone();
         self.world.spawn("invalidate late inode", async move {
-            if !this.retry_until(deadline, pause, ino, ALL).await {
-                this.retry_until(Time::NEVER, BACKGROUND_RETRY_INTERVAL, ino, ALL).await;
+            if !this.retry_until(deadline, pause, ino, FileRange::ALL).await {
+                this.retry_until(Time::NEVER, BACKGROUND_RETRY_INTERVAL, ino, FileRange::ALL).await;
             }
         });
     }
 
     /// Returns `false` if the inode is still missing at `deadline`.
-    async fn retry_until(&self, deadline: Time, pause: Duration, ino: Ino, range: Range) -> bool {
+    async fn retry_until(
+        &self,
+        deadline: Time,
+        pause: Duration,
+        ino: Ino,
+        range: FileRange,
+    ) -> bool {
         let may_appear = || self.lookups.contains(ino) && !self.lookups.has_older_generations(ino);
         while !self.invalidate_once(ino, range).await && may_appear() {
             if self.world.clock.now() >= deadline {
@@ -141,9 +148,9 @@ impl Invalidator {
     }
 
     /// Returns whether the kernel has the inode.
-    async fn invalidate_once(&self, ino: Ino, range: Range) -> bool {
+    async fn invalidate_once(&self, ino: Ino, range: FileRange) -> bool {
         let (clock, next) = (&self.world.clock, self.lookups.next_range());
-        let invalidation = Invalidation::pages(range.0, range.1);
+        let invalidation = Invalidation::pages(range.start(), range.end());
         let (started, inode_missing) = (invalidation.started(), invalidation.inode_missing());
         let (notifier, timeout) = (self.notifier.clone(), self.timeout);
         let mut invalidated =

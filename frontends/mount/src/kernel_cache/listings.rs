@@ -26,13 +26,19 @@ struct Listing {
     replied: Option<Time>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Lookup {
+    directory: Ino,
+    began: Time,
+}
+
 /// The latest listings of a mount, and the lookups that can block them.
 #[derive(Default)]
 pub(crate) struct Listings {
     /// Oldest first.
     latest: VecDeque<Listing>,
-    /// The directory and the start of each lookup in progress.
-    lookups: Vec<(Ino, Time)>,
+    /// The lookups in progress.
+    lookups: Vec<Lookup>,
 }
 
 impl Listings {
@@ -61,10 +67,10 @@ impl Listings {
     /// Whether a lookup that began before `time` may keep the kernel from applying a listing. The
     /// kernel stops at an entry whose name another process is looking up.
     pub(crate) fn may_be_blocked_since(&self, time: Time) -> bool {
-        self.lookups.iter().filter(|(_, began)| *began <= time).any(|(directory, began)| {
-            let listing = self.latest.iter().find(|it| it.directory == *directory);
+        self.lookups.iter().filter(|it| it.began <= time).any(|lookup| {
+            let listing = self.latest.iter().find(|it| it.directory == lookup.directory);
             let replied = listing.and_then(|it| it.replied);
-            replied.is_some_and(|replied| *began < replied + INSTANTIATE_TIMEOUT)
+            replied.is_some_and(|replied| lookup.began < replied + INSTANTIATE_TIMEOUT)
         })
     }
 
@@ -80,21 +86,25 @@ impl Listings {
 }
 
 /// A lookup, which is in progress until this is dropped.
-pub(crate) struct PendingLookup<'a>(&'a Mutex<Listings>, (Ino, Time));
+pub(crate) struct PendingLookup<'a> {
+    listings: &'a Mutex<Listings>,
+    lookup: Lookup,
+}
 
 impl<'a> PendingLookup<'a> {
     pub(crate) fn begin(listings: &'a Mutex<Listings>, directory: Ino, now: Time) -> Self {
         let mut locked = listings.lock();
         locked.note_lookup(directory);
-        locked.lookups.push((directory, now));
-        Self(listings, (directory, now))
+        let lookup = Lookup { directory, began: now };
+        locked.lookups.push(lookup);
+        Self { listings, lookup }
     }
 }
 
 impl Drop for PendingLookup<'_> {
     fn drop(&mut self) {
-        let lookups = &mut self.0.lock().lookups;
-        if let Some(index) = lookups.iter().rposition(|it| *it == self.1) {
+        let lookups = &mut self.listings.lock().lookups;
+        if let Some(index) = lookups.iter().rposition(|it| *it == self.lookup) {
             lookups.swap_remove(index);
         }
     }

@@ -9,10 +9,11 @@ use world::World;
 use crate::{
     convert::ino_in,
     kernel_cache::{
-        in_flight::{ALL, InFlightIo, Range},
+        in_flight::InFlightIo,
         inodes::LookupCounts,
         kernel::{Kernel, SizeProbe},
         pages::size_hints::SizeHints,
+        range::FileRange,
     },
     sessions::{KnownFiles as _, Sessions},
 };
@@ -74,14 +75,14 @@ impl PageCache {
     }
 
     pub(crate) fn invalidate_attributes(&self, ino: Ino) -> impl Future<Output = ()> + use<> {
-        self.invalidate_pages(ino, (0, 0))
+        self.invalidate_pages(ino, FileRange::EMPTY)
     }
 
     /// Invalidates a range of a file's pages, and its attributes.
     pub(crate) fn invalidate_pages(
         &self,
         ino: Ino,
-        range: Range,
+        range: FileRange,
     ) -> impl Future<Output = ()> + use<> {
         Pages::new(self, ino, range).invalidate()
     }
@@ -95,7 +96,7 @@ impl PageCache {
             && !truncates
             && self.sessions.fs().may_have_dirty_mappings(ino_in(ino))
         {
-            self.invalidate_pages(ino, ALL).await;
+            self.invalidate_pages(ino, FileRange::ALL).await;
         }
     }
 }

@@ -7,7 +7,10 @@ use fs::Fs;
 use fuse::{Errno, Ino, Result};
 
 use super::{FsResult, Sessions};
-use crate::convert::{error_out, ino_in};
+use crate::{
+    convert::{error_out, ino_in},
+    descriptors::OpenFile,
+};
 
 /// The pause before a held write is repeated, after an outage has exceeded the limit of calls.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -42,7 +45,7 @@ impl Sessions {
     /// next session, because whole pages would undo what other mounts have written since.
     pub(crate) async fn write_mapped(
         self: &Arc<Self>,
-        (ino, handle): (Ino, u64),
+        OpenFile { ino, handle }: OpenFile,
         offset: u64,
         bytes: Bytes,
         sync: bool,

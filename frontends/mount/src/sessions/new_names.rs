@@ -5,7 +5,7 @@ use fs::{Fs, InodeNo, Kind};
 use fuse::Ino;
 
 use super::{FsResult, LOST_DESCRIPTOR, Sessions};
-use crate::{convert::ino_out, descriptors::SessionLoss};
+use crate::{convert::ino_out, descriptors::LossInTree, descriptors::SessionLoss};
 
 impl Sessions {
     /// Fails if `name` in `parent` must not be renamed.
@@ -35,7 +35,8 @@ impl Sessions {
         for lost in loss.changes.keys() {
             let directories = self.monitor.paths.lock().directories_of(*lost);
             for directory in directories {
-                loss.below.insert((directory, *lost), self.generation(directory));
+                loss.below
+                    .insert(LossInTree { directory, lost: *lost }, self.generation(directory));
             }
         }
     }

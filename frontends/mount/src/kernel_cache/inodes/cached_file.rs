@@ -10,10 +10,7 @@ use world::Time;
 
 use crate::{
     bug::InternalBug,
-    kernel_cache::{
-        in_flight::{ALL, Range},
-        timing::REPLY_DELAY,
-    },
+    kernel_cache::{range::FileRange, timing::REPLY_DELAY},
     saved::{SavedInode, SavedRange},
 };
 
@@ -23,7 +20,7 @@ pub(crate) type RangeId = u64;
 /// Bytes that the kernel may have cached, and that may differ from the file.
 struct InvalidRange {
     id: RangeId,
-    range: Range,
+    range: FileRange,
     state: RangeState,
     /// Whether a page that a READ fills may be wrong too, so that only an invalidation helps.
     outlasts_reads: bool,
@@ -48,6 +45,14 @@ enum Overshoot {
     Answered,
 }
 
+/// A size that the kernel takes whenever a caller receives its reply.
+#[derive(Clone, Copy, Default)]
+struct UnappliedSize {
+    size: u64,
+    /// The caller has received the reply by this time.
+    until: Time,
+}
+
 /// Bounds of the kernel's size of a file, and the ranges that it must not read.
 #[derive(Default)]
 pub(crate) struct CachedFile {
@@ -57,10 +62,9 @@ pub(crate) struct CachedFile {
     max_size: u64,
     /// The largest size announced since [`CachedFile::begin_measurement`].
     announced: u64,
-    /// A size that the kernel takes whenever a caller receives its reply, and until when that may be.
-    unapplied: (u64, Time),
-    /// If that reply is to a direct write, the bytes before that size whose pages the kernel may still
-    /// drop first. It waits for each READ that has locked one.
+    unapplied: UnappliedSize,
+    /// If `unapplied` comes from a direct write, the bytes before that size whose pages the kernel may
+    /// still drop first. The kernel waits for each READ that has locked such a page.
     undropped_bytes: u32,
     overshoot: Option<Overshoot>,
     /// No `read` can have begun since the last overshoot, because the kernel has got no attributes.
@@ -78,16 +82,16 @@ impl CachedFile {
     /// The file's fields of a saved inode. No request may be in flight.
     pub(crate) fn save(&self) -> SavedInode {
         let save = |it: &InvalidRange| SavedRange {
-            from: it.range.0,
-            to: it.range.1,
+            from: it.range.start(),
+            to: it.range.end(),
             is_dropping: it.state == RangeState::Dropping,
             is_zeroing: it.state == RangeState::Zeroing,
         };
         SavedInode {
             min_size: self.min_size,
             max_size: self.max_size,
-            unapplied_size: self.unapplied.0,
-            unapplied_until: self.unapplied.1.0,
+            unapplied_size: self.unapplied.size,
+            unapplied_until: self.unapplied.until.0,
             is_overshoot: self.overshoot.is_some(),
             blocks_write_back_until: self.blocks_write_back_until.0,
             invalid: self.invalid.iter().map(save).collect(),
@@ -100,7 +104,10 @@ impl CachedFile {
         Self {
             min_size: saved.min_size,
             max_size: saved.max_size,
-            unapplied: (saved.unapplied_size, Time(saved.unapplied_until)),
+            unapplied: UnappliedSize {
+                size: saved.unapplied_size,
+                until: Time(saved.unapplied_until),
+            },
             overshoot: saved.is_overshoot.then_some(Overshoot::Answered),
             blocks_write_back_until: Time(saved.blocks_write_back_until),
             ..Self::default()
@@ -135,13 +142,14 @@ impl CachedFile {
     /// Notes a size that the kernel takes even if the inode is invalidated before the caller runs.
     pub(crate) fn note_unconditional_size(&mut self, size: u64, now: Time) {
         self.raise(size);
-        (self.unapplied, self.undropped_bytes) = ((size, now + REPLY_DELAY), 0);
+        self.unapplied = UnappliedSize { size, until: now + REPLY_DELAY };
+        self.undropped_bytes = 0;
     }
 
     /// As [`Self::note_unconditional_size`], for the reply to a direct write.
-    pub(crate) fn note_direct_write(&mut self, (from, to): Range, now: Time) {
-        self.note_unconditional_size(to, now);
-        self.undropped_bytes = u32::try_from(to - from).unwrap_or(u32::MAX);
+    pub(crate) fn note_direct_write(&mut self, range: FileRange, now: Time) {
+        self.note_unconditional_size(range.end(), now);
+        self.undropped_bytes = u32::try_from(range.len()).unwrap_or(u32::MAX);
         self.overshoot = self.overshoot.and(Some(Overshoot::Answered));
     }
 
@@ -155,8 +163,8 @@ impl CachedFile {
     /// that the kernel will take.
     pub(crate) fn overshoot(&mut self, now: Time) -> Option<(u64, Option<u64>)> {
         self.is_unread = false;
-        let size = (self.overshoot? == Overshoot::Answered).then_some(self.unapplied.0);
-        (size.is_none() || now < self.unapplied.1).then_some((self.serialized_requests, size))
+        let size = (self.overshoot? == Overshoot::Answered).then_some(self.unapplied.size);
+        (size.is_none() || now < self.unapplied.until).then_some((self.serialized_requests, size))
     }
 
     /// Notes that the kernel has taken the size of `write`.
@@ -169,32 +177,36 @@ impl CachedFile {
     }
 
     /// The range of a direct write that a READ may block, and until when such a READ can begin.
-    pub(crate) fn unapplied_write(&self) -> Option<(Range, Time)> {
-        let (size, until) = self.unapplied;
-        (self.undropped_bytes > 0).then(|| ((size - u64::from(self.undropped_bytes), size), until))
+    pub(crate) fn unapplied_write(&self) -> Option<(FileRange, Time)> {
+        let UnappliedSize { size, until } = self.unapplied;
+        let undropped = u64::from(self.undropped_bytes);
+        assert!(undropped <= size, "a write begins before the file");
+        (undropped > 0).then(|| (FileRange::new(size - undropped, size), until))
     }
 
     /// Notes that a READ is about to unlock `pages`. A write that it has blocked raises the kernel's
     /// size only now.
     pub(crate) fn note_read_end(
         &mut self,
-        pages: Range,
+        pages: FileRange,
         is_filled: bool,
         started: Time,
         now: Time,
     ) {
-        let Some(((from, size), until)) = self.unapplied_write() else { return };
-        if started < until && pages.0 < size && from < pages.1 {
+        let Some((write, until)) = self.unapplied_write() else { return };
+        if started < until && pages.overlaps(write) {
             // A write that has waited for these pages does not come back to them. After a failure, the
             // kernel may lock them again first.
-            let has_waited = is_filled && until <= now && pages.0 <= from;
-            self.note_direct_write((if has_waited { pages.1.min(size) } else { from }, size), now);
+            let has_waited = is_filled && until <= now && pages.start() <= write.start();
+            let from = if has_waited { pages.end().min(write.end()) } else { write.start() };
+            self.note_direct_write(FileRange::new(from, write.end()), now);
         }
     }
 
     /// Notes a request that the kernel sends under the inode's lock. The previous one has been applied.
     pub(crate) fn note_serialized_request(&mut self) {
-        (self.unapplied, self.undropped_bytes) = ((0, Time::ZERO), 0);
+        self.unapplied = UnappliedSize::default();
+        self.undropped_bytes = 0;
         self.serialized_requests += 1;
         self.overshoot = None;
         self.blocks_write_back_until = Time::ZERO;
@@ -221,12 +233,13 @@ impl CachedFile {
         if InternalBug::SizeOverPadding.is_enabled() {
             return size;
         }
-        self.invalid.iter().map(|it| it.range.0).fold(size, u64::min)
+        self.invalid.iter().map(|it| it.range.start()).fold(size, u64::min)
     }
 
     /// Returns the ranges that the caller must invalidate before the kernel may learn `size`.
-    pub(crate) fn begin_dropping(&mut self, size: u64) -> Vec<Range> {
-        let is_due = |it: &&mut InvalidRange| it.state == RangeState::Cached && it.range.0 < size;
+    pub(crate) fn begin_dropping(&mut self, size: u64) -> Vec<FileRange> {
+        let is_due =
+            |it: &&mut InvalidRange| it.state == RangeState::Cached && it.range.start() < size;
         let begin = |it: &mut InvalidRange| {
             it.state = RangeState::Dropping;
             it.range
@@ -236,7 +249,7 @@ impl CachedFile {
 
     /// Whether the whole file must be invalidated, and nothing is doing so.
     pub(crate) fn is_all_invalid(&self) -> bool {
-        self.invalid.iter().any(|it| it.range == ALL && it.state == RangeState::Cached)
+        self.invalid.iter().any(|it| it.range == FileRange::ALL && it.state == RangeState::Cached)
     }
 
     /// Whether an invalidation of some pages has yet to finish.
@@ -244,21 +257,21 @@ impl CachedFile {
         self.invalid.iter().any(|it| it.state == RangeState::Dropping)
     }
 
-    pub(crate) fn add(&mut self, id: RangeId, range: Range, state: RangeState) {
+    pub(crate) fn add(&mut self, id: RangeId, range: FileRange, state: RangeState) {
         // Most files never have a second range.
         self.invalid.reserve_exact(usize::from(self.invalid.is_empty()));
         self.invalid.push(InvalidRange { id, range, state, outlasts_reads: false });
     }
 
     /// Notes that the kernel will zero `range`, after any READ that has locked its page by then.
-    pub(crate) fn note_cut(&mut self, id: RangeId, range: Range) {
+    pub(crate) fn note_cut(&mut self, id: RangeId, range: FileRange) {
         let state = RangeState::Cached;
         self.invalid.retain(|it| it.range != range || it.state != state);
         self.invalid.push(InvalidRange { id, range, state, outlasts_reads: true });
     }
 
     /// Notes a READ, before which the kernel has none of `pages`. Returns whether that removed a range.
-    pub(crate) fn note_read(&mut self, pages: Range) -> bool {
+    pub(crate) fn note_read(&mut self, pages: FileRange) -> bool {
         self.remove_within(pages, |it| !it.outlasts_reads)
     }
 
@@ -268,22 +281,22 @@ impl CachedFile {
 
     /// Notes that the kernel has dropped the pages in `pages` after the ranges before `next` were
     /// added. Returns whether that removed a range.
-    pub(crate) fn note_dropped(&mut self, pages: Range, next: RangeId) -> bool {
+    pub(crate) fn note_dropped(&mut self, pages: FileRange, next: RangeId) -> bool {
         self.remove_within(pages, |it| it.id < next)
     }
 
-    fn remove_within(&mut self, pages: Range, is_gone: impl Fn(&InvalidRange) -> bool) -> bool {
+    fn remove_within(&mut self, pages: FileRange, is_gone: impl Fn(&InvalidRange) -> bool) -> bool {
         let before = self.invalid.len();
         self.invalid.retain(|it| {
-            let is_covered = pages.0 <= it.range.0 && it.range.1 <= pages.1;
-            !is_covered || !is_gone(it) || it.state == RangeState::Zeroing
+            !pages.covers(it.range) || !is_gone(it) || it.state == RangeState::Zeroing
         });
         self.invalid.len() < before
     }
 
     /// Notes that the kernel will fill `padding` with zeros. Refuses if it could then return them.
-    pub(crate) fn try_pad(&mut self, id: RangeId, padding: Range) -> bool {
-        let is_safe = self.max_size <= padding.0 || InternalBug::PaddingBelowSize.is_enabled();
+    pub(crate) fn try_pad(&mut self, id: RangeId, padding: FileRange) -> bool {
+        let is_safe =
+            self.max_size <= padding.start() || InternalBug::PaddingBelowSize.is_enabled();
         if is_safe {
             self.add(id, padding, RangeState::Cached);
         }
@@ -291,19 +304,20 @@ impl CachedFile {
     }
 
     /// Notes that the kernel has copied a write into its pages, over any padding.
-    pub(crate) fn note_buffered_write(&mut self, (from, to): Range) {
+    pub(crate) fn note_buffered_write(&mut self, written: FileRange) {
         self.invalid.retain_mut(|it| {
-            if it.state == RangeState::Cached && (from..to).contains(&it.range.0) {
-                it.range.0 = to;
+            if it.state == RangeState::Cached && written.contains(it.range.start()) {
+                it.range = FileRange::new(written.end().min(it.range.end()), it.range.end());
             }
-            it.range.0 < it.range.1
+            !it.range.is_empty()
         });
     }
 
     /// Call this before reading both the file's size and the kernel's.
     pub(crate) fn begin_measurement(&mut self, now: Time) {
-        let is_unapplied = now < self.unapplied.1 && !InternalBug::WriteAppliedAtOnce.is_enabled();
-        self.announced = if is_unapplied { self.unapplied.0 } else { 0 };
+        let is_unapplied =
+            now < self.unapplied.until && !InternalBug::WriteAppliedAtOnce.is_enabled();
+        self.announced = if is_unapplied { self.unapplied.size } else { 0 };
     }
 
     /// Lowers the upper bound. `size` is the larger of the two sizes that were read.
@@ -317,12 +331,12 @@ impl CachedFile {
 mod tests {
     use world::Time;
 
-    use super::{CachedFile, REPLY_DELAY, RangeState};
+    use super::{CachedFile, FileRange, REPLY_DELAY, RangeState};
 
     fn read_to_end(size: u64) -> CachedFile {
         let mut file = CachedFile::default();
         file.note_replied_size(size);
-        assert!(file.try_pad(0, (size, 4096)));
+        assert!(file.try_pad(0, FileRange::new(size, 4096)));
         file
     }
 
@@ -330,11 +344,14 @@ mod tests {
     fn size_stays_below_padding_until_it_is_dropped() {
         let mut file = read_to_end(10);
         assert_eq!(file.announce(20), 10);
-        assert_eq!(file.begin_dropping(20), [(10, 4096)]);
+        assert_eq!(file.begin_dropping(20), [FileRange::new(10, 4096)]);
         assert_eq!(file.begin_dropping(20), []);
-        assert!(!file.note_dropped((0, 4096), 0), "this invalidation began before the READ");
-        assert!(!file.note_dropped((4096, 8192), 1));
-        assert!(file.note_dropped((0, 4096), 1));
+        assert!(
+            !file.note_dropped(FileRange::new(0, 4096), 0),
+            "this invalidation began before the READ"
+        );
+        assert!(!file.note_dropped(FileRange::new(4096, 8192), 1));
+        assert!(file.note_dropped(FileRange::new(0, 4096), 1));
         assert_eq!(file.announce(20), 20);
     }
 
@@ -342,23 +359,25 @@ mod tests {
     fn read_that_an_append_overtook_is_refused() {
         let mut file = CachedFile::default();
         assert_eq!(file.announce(20), 20);
-        assert!(!file.try_pad(0, (10, 4096)) && file.try_pad(0, (20, 4096)));
+        assert!(
+            !file.try_pad(0, FileRange::new(10, 4096)) && file.try_pad(0, FileRange::new(20, 4096))
+        );
     }
 
     #[test]
     fn buffered_write_replaces_padding() {
         let mut file = read_to_end(10);
-        file.note_buffered_write((10, 30));
+        file.note_buffered_write(FileRange::new(10, 30));
         assert_eq!(file.announce(40), 30);
-        file.note_buffered_write((30, 5000));
+        file.note_buffered_write(FileRange::new(30, 5000));
         assert_eq!(file.announce(5000), 5000);
     }
 
     #[test]
     fn invalidation_does_not_end_zeroing() {
         let mut file = CachedFile::default();
-        file.add(0, (10, 4096), RangeState::Zeroing);
-        file.note_dropped((0, u64::MAX), 1);
+        file.add(0, FileRange::new(10, 4096), RangeState::Zeroing);
+        file.note_dropped(FileRange::new(0, u64::MAX), 1);
         assert_eq!((file.announce(20), file.begin_dropping(20)), (10, vec![]));
         file.remove(0);
         assert_eq!(file.announce(20), 20);
@@ -367,12 +386,12 @@ mod tests {
     #[test]
     fn write_that_a_read_has_blocked_raises_the_size_afterwards() {
         let (mut file, at) = (CachedFile::default(), |delays| Time::ZERO + REPLY_DELAY * delays);
-        file.note_direct_write((600, 800), at(0));
+        file.note_direct_write(FileRange::new(600, 800), at(0));
         let mut read = |started, ended| {
             file.begin_measurement(ended);
             file.finish_measurement(300);
-            assert!(file.try_pad(0, (300, 4096)));
-            file.note_read_end((0, 4096), true, started, ended);
+            assert!(file.try_pad(0, FileRange::new(300, 4096)));
+            file.note_read_end(FileRange::new(0, 4096), true, started, ended);
             file.max_size()
         };
         assert_eq!(read(at(0), at(2)), 800);
@@ -384,7 +403,7 @@ mod tests {
         let (mut file, now) = (read_to_end(2000), Time::ZERO);
         assert!(file.begin_overshoot());
         assert_eq!(file.overshoot(now + REPLY_DELAY), Some((0, None)));
-        file.note_direct_write((2000, 2010), now);
+        file.note_direct_write(FileRange::new(2000, 2010), now);
         assert_eq!(file.overshoot(now), Some((0, Some(2010))));
         assert_eq!(CachedFile::restore(&file.save()).overshoot(now), Some((0, Some(2010))));
         assert_eq!(file.overshoot(now + REPLY_DELAY), None);

@@ -13,7 +13,10 @@ use fuse::{Ino, Invalidation};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 
 use super::Invalidator;
-use crate::kernel_cache::in_flight::{ALL, IoKind, Range, subtract};
+use crate::kernel_cache::{
+    in_flight::{IoKind, PendingPages, unlocked_ranges},
+    range::FileRange,
+};
 
 /// How often a notification that has not returned is examined.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
@@ -27,14 +30,13 @@ impl Invalidator {
         self.run_until_done(self.notify(ino, Invalidation::attributes())).await;
         let mut rounds = FuturesUnordered::new();
         loop {
-            for (id, range) in self.in_flight.overlapping(ino, ALL) {
+            for PendingPages { id, range, .. } in self.in_flight.overlapping(ino, FileRange::ALL) {
                 self.defer_invalidation(ino, id, range);
             }
             let locked = self.in_flight.locked_pages(ino);
-            let known = locked.iter().map(|(id, ..)| *id).max();
-            let ranges: Vec<_> = locked.iter().map(|(id, _, range)| (*id, *range)).collect();
-            let to_invalidation = |(from, to): Range| Invalidation::exact_pages(from, to);
-            let parts: Vec<_> = subtract(ALL, &ranges).into_iter().map(to_invalidation).collect();
+            let known = locked.iter().map(|it| it.id).max();
+            let to_invalidation = |it: FileRange| Invalidation::exact_pages(it.start(), it.end());
+            let parts: Vec<_> = unlocked_ranges(&locked).into_iter().map(to_invalidation).collect();
             rounds.push(self.run_round(ino, parts.clone(), locked));
             tokio::select! {
                 biased;
@@ -45,20 +47,15 @@ impl Invalidator {
     }
 
     /// Invalidates `parts`, and then the last page of each WRITE among `locked`.
-    async fn run_round(
-        &self,
-        ino: Ino,
-        parts: Vec<Invalidation>,
-        locked: Vec<(u64, IoKind, Range)>,
-    ) {
+    async fn run_round(&self, ino: Ino, parts: Vec<Invalidation>, locked: Vec<PendingPages>) {
         for part in parts {
             self.notify(ino, part).await;
         }
-        for (_, kind, (from, to)) in locked {
+        for PendingPages { kind, range, .. } in locked {
             if kind == IoKind::Read {
                 continue;
             }
-            let page = Invalidation::exact_pages(from, to);
+            let page = Invalidation::exact_pages(range.start(), range.end());
             // The start suffices: the notification blocks only if the page is locked and unreadable.
             let started = page.started();
             let mut notified = pin!(self.notify(ino, page));
@@ -82,7 +79,7 @@ impl Invalidator {
             if blocked_checks < CHECKS_UNTIL_BLOCKED {
                 continue;
             }
-            let is_new = |(id, ..): &(u64, IoKind, Range)| Some(*id) > known;
+            let is_new = |it: &PendingPages| Some(it.id) > known;
             let new: Vec<_> = self.in_flight.locked_pages(ino).into_iter().filter(is_new).collect();
             if !new.is_empty() {
                 // The write-back of dirty pages appears here too, but does not stay.

@@ -10,8 +10,9 @@ use futures_util::{StreamExt as _, stream::FuturesUnordered};
 
 use super::{BLOCKED_IO_THRESHOLD, Invalidator, mappings::CHECKS_UNTIL_BLOCKED};
 use crate::kernel_cache::{
-    in_flight::{ALL, IoKind, Range, subtract},
+    in_flight::{IoKind, PendingPages, unlocked_ranges},
     kernel::invalidate_fully,
+    range::FileRange,
 };
 
 /// The polling interval while waiting for the kernel's write-back.
@@ -33,23 +34,22 @@ impl Invalidator {
         }
     }
 
-    async fn run_pass(&self, ino: Ino, skipped: Vec<(u64, IoKind, Range)>) {
-        let ranges: Vec<_> = skipped.iter().map(|(id, _, range)| (*id, *range)).collect();
-        for (from, to) in subtract(ALL, &ranges) {
-            let pages = Invalidation::exact_pages(from, to);
+    async fn run_pass(&self, ino: Ino, skipped: Vec<PendingPages>) {
+        for range in unlocked_ranges(&skipped) {
+            let pages = Invalidation::exact_pages(range.start(), range.end());
             invalidate_fully(&self.notifier, ino, pages, self.timeout).await;
         }
-        for (_, kind, page) in skipped {
+        for PendingPages { kind, range, .. } in skipped {
             if kind != IoKind::Read {
-                self.invalidate_unless_locked(ino, page).await;
+                self.invalidate_unless_locked(ino, range).await;
             }
         }
     }
 
     /// The last page of a write is either locked and empty, or unlocked and perhaps dirty. Only the
     /// notification can tell: it then sleeps for the lock, or for the page's WRITE.
-    async fn invalidate_unless_locked(&self, ino: Ino, (from, to): Range) {
-        let page = Invalidation::exact_pages(from, to);
+    async fn invalidate_unless_locked(&self, ino: Ino, range: FileRange) {
+        let page = Invalidation::exact_pages(range.start(), range.end());
         let mut invalidated =
             pin!(invalidate_fully(&self.notifier, ino, page.clone(), self.timeout));
         let mut blocked_checks = 0;
@@ -66,7 +66,7 @@ impl Invalidator {
     }
 
     /// Returns when a request outside `known` has been pending at two checks in a row.
-    async fn wait_for_blocking_request(&self, ino: Ino, known: &[(u64, IoKind, Range)]) {
+    async fn wait_for_blocking_request(&self, ino: Ino, known: &[PendingPages]) {
         let mut new = Vec::new();
         loop {
             self.world.clock.sleep(BLOCKED_IO_THRESHOLD).await;

@@ -14,10 +14,11 @@ use super::PageCache;
 use crate::{
     convert::ino_in,
     kernel_cache::{
-        in_flight::{ALL, InFlightIo, Range},
+        in_flight::InFlightIo,
         inodes::{LookupCounts, cached_file::RangeState},
         kernel::{Notifier, invalidate_fully},
         pages::size_hints::SizeHints,
+        range::FileRange,
     },
 };
 
@@ -27,7 +28,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(1);
 /// A range of a file in the kernel's cache. Its invalidation can outlive the request.
 pub(crate) struct Pages {
     ino: Ino,
-    range: Range,
+    range: FileRange,
     fs: Arc<Fs>,
     notifier: Option<Notifier>,
     in_flight: Arc<InFlightIo>,
@@ -37,7 +38,7 @@ pub(crate) struct Pages {
 }
 
 impl Pages {
-    pub(crate) fn new(cache: &PageCache, ino: Ino, range: Range) -> Self {
+    pub(crate) fn new(cache: &PageCache, ino: Ino, range: FileRange) -> Self {
         Self {
             ino,
             range,
@@ -52,7 +53,7 @@ impl Pages {
 
     /// Invalidates the pages and the file's attributes.
     pub(crate) fn invalidate(self) -> impl Future<Output = ()> {
-        let invalidation = Invalidation::pages(self.range.0, self.range.1);
+        let invalidation = Invalidation::pages(self.range.start(), self.range.end());
         self.send(invalidation)
     }
 
@@ -60,7 +61,7 @@ impl Pages {
     /// the result. That does not wait for a page that the write has locked, which nobody can read.
     pub(crate) fn drop_refused_write(self, world: &World) -> impl Future<Output = ()> {
         self.lookups.add_invalid(self.ino, self.range, RangeState::Dropping);
-        let invalidation = Invalidation::exact_pages(self.range.0, self.range.1);
+        let invalidation = Invalidation::exact_pages(self.range.start(), self.range.end());
         let sent = self.send(invalidation.clone());
         let (running, mut done) = oneshot::channel::<()>();
         world.spawn("drop refused write", async move {
@@ -92,7 +93,7 @@ impl Pages {
         let next = lookups.next_range();
         async move {
             if let Some(notifier) = notifier {
-                let locked = in_flight.overlapping(ino, ALL);
+                let locked = in_flight.overlapping(ino, FileRange::ALL);
                 size_hints.send(&notifier, ino, &|| fs.cached_size(ino_in(ino)), &locked).await;
                 invalidate_fully(&notifier, ino, invalidation, timeout).await;
             }

@@ -11,7 +11,7 @@ use fuse::{Ino, Process};
 use super::{PageCache, size::wait_for_requests};
 use crate::{
     bug::InternalBug,
-    kernel_cache::{in_flight::ALL, kernel::Measurement, timing::REPLY_DELAY},
+    kernel_cache::{kernel::Measurement, range::FileRange, timing::REPLY_DELAY},
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(1);
@@ -38,7 +38,7 @@ impl PageCache {
         self.invalidate_attributes(ino).await;
         // The second round is for the READs that were on their way during the first.
         for is_first in [true, false] {
-            let pending = self.in_flight.overlapping(ino, ALL);
+            let pending = self.in_flight.overlapping(ino, FileRange::ALL);
             if is_first || !pending.is_empty() {
                 wait_for_requests(&self.world, &self.in_flight, ino, &pending).await;
                 // The callers have yet to copy their pages.

@@ -15,8 +15,9 @@ use crate::{
     convert::{ino_in, ino_out},
     descriptors::{DIRECT, OpenFile},
     kernel_cache::{
-        in_flight::{IoKind, Range},
+        in_flight::IoKind,
         kernel::{Measurement, SizeProbe},
+        range::FileRange,
         timing::MAX_LOWERING_ATTEMPTS,
     },
 };
@@ -66,16 +67,17 @@ impl PageCache {
     /// Serves a READ whose pages the kernel has locked, and will cache.
     pub(crate) async fn read_pages(
         &self,
-        file @ (ino, handle): OpenFile,
-        range: Range,
+        file @ OpenFile { ino, handle }: OpenFile,
+        range: FileRange,
         process: Process,
     ) -> Result<Vec<Bytes>> {
-        let (now, length) = (self.world.clock.now(), range.1 - range.0);
-        let _in_flight = self.in_flight.begin(now, ino, range.0, length, IoKind::Read);
+        let now = self.world.clock.now();
+        let _in_flight = self.in_flight.begin(now, ino, range.start(), range.len(), IoKind::Read);
         self.lookups.note_read(ino, range);
         let read = async {
-            let buffers = self.sessions.read(file, range).await?;
-            if self.try_pad(ino, (range.0 + total_length(&buffers), range.1))? {
+            let buffers = self.sessions.read(file, range.start(), range.len()).await?;
+            let end = range.start() + total_length(&buffers);
+            if self.try_pad(ino, FileRange::new(end, range.end()))? {
                 return Ok(buffers);
             }
             Box::pin(self.read_after_lowering(file, range, process)).await
@@ -86,24 +88,23 @@ impl PageCache {
         // The kernel drops a file's pages whenever a direct descriptor is mapped, so the mount's own copy
         // is no duplicate then.
         if read.is_ok() && handle & DIRECT == 0 {
-            self.sessions.fs().drop_behind(ino_in(ino), range.0, length);
+            self.sessions.fs().drop_behind(ino_in(ino), range.start(), range.len());
         }
         read
     }
 
     /// Whether the kernel may fill `padding` with zeros now. A direct write that waits for a locked page
     /// drops that page and the later ones before it raises the size, but no earlier one.
-    fn try_pad(&self, ino: Ino, padding: Range) -> Result<bool> {
-        assert!(padding.0 <= padding.1, "a read has returned more than was requested");
-        if padding.0 == padding.1 {
+    fn try_pad(&self, ino: Ino, padding: FileRange) -> Result<bool> {
+        if padding.is_empty() {
             return Ok(true);
         }
         let write = self.lookups.with(ino, |inode| inode.file.unapplied_write()).flatten();
         match write.and_then(|(range, until)| self.in_flight.last_blocking_page(ino, range, until))
         {
-            Some(page) if page >= padding.1 => Ok(false),
+            Some(page) if page >= padding.end() => Ok(false),
             // This READ blocks the write. It has several pages, so it is read-ahead and is repeated.
-            Some(page) if page > padding.0 => Err(Errno::IO),
+            Some(page) if page > padding.start() => Err(Errno::IO),
             _ => Ok(self.lookups.try_pad(ino, padding)),
         }
     }
@@ -111,8 +112,8 @@ impl PageCache {
     /// Repeats a short read until the kernel's size cannot be beyond its end.
     async fn read_after_lowering(
         &self,
-        file @ (ino, _): OpenFile,
-        range: Range,
+        file @ OpenFile { ino, .. }: OpenFile,
+        range: FileRange,
         process: Process,
     ) -> Result<Vec<Bytes>> {
         let (clock, mut lowering) = (&self.world.clock, None);
@@ -121,9 +122,9 @@ impl PageCache {
             if lowering.is_some() {
                 self.lookups.with(ino, |inode| inode.file.begin_measurement(clock.now()));
             }
-            let buffers = self.sessions.read(file, range).await?;
-            let end = range.0 + total_length(&buffers);
-            if self.try_pad(ino, (end, range.1))? {
+            let buffers = self.sessions.read(file, range.start(), range.len()).await?;
+            let end = range.start() + total_length(&buffers);
+            if self.try_pad(ino, FileRange::new(end, range.end()))? {
                 return Ok(buffers);
             }
             let is_lowered = || self.lookups.with(ino, |inode| inode.file.max_size()) <= Some(end);

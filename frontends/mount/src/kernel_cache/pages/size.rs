@@ -14,8 +14,9 @@ use crate::{
     bug::InternalBug,
     convert::{ino_in, ino_out},
     kernel_cache::{
-        in_flight::{ALL, InFlightIo, Range, unlocked_page},
+        in_flight::{InFlightIo, PendingPages, unlocked_page},
         inodes::{CachedInode, cached_file::RangeState},
+        range::FileRange,
         timing::REPLY_DELAY,
     },
 };
@@ -63,9 +64,10 @@ impl PageCache {
     /// Call this last before replying to a write. The kernel then raises its size to the end of
     /// `range`, even if an append went elsewhere. A buffered write cannot wait for an invalidation,
     /// because it may have locked a page.
-    pub(crate) async fn announce_write(&self, ino: Ino, range: Range, is_buffered: bool) {
+    pub(crate) async fn announce_write(&self, ino: Ino, range: FileRange, is_buffered: bool) {
         let is_ready = |inode: &mut CachedInode| {
-            !inode.file.is_lowering && (is_buffered || inode.file.announce(range.1) == range.1)
+            !inode.file.is_lowering
+                && (is_buffered || inode.file.announce(range.end()) == range.end())
         };
         if self.lookups.with(ino, is_ready) == Some(false) {
             Box::pin(async {
@@ -73,13 +75,13 @@ impl PageCache {
                 let lowered = self.lookups.wait_until(ino, |inode| !inode.file.is_lowering);
                 let _ = self.world.until(self.world.clock.now() + MAX_WRITE_DELAY, lowered).await;
                 if !is_buffered {
-                    self.drop_invalid_ranges(ino, range.1).await;
+                    self.drop_invalid_ranges(ino, range.end()).await;
                 }
             })
             .await;
         }
         if is_buffered {
-            self.note_unconditional_size(ino, range.1);
+            self.note_unconditional_size(ino, range.end());
         } else {
             let now = self.world.clock.now();
             self.lookups.with(ino, |inode| inode.file.note_direct_write(range, now));
@@ -115,9 +117,9 @@ impl PageCache {
     /// After it has taken a smaller size, the kernel waits for the last page and zeroes its rest. If a
     /// READ has locked that page, the file may have grown again by then.
     fn delay_growth(&self, ino: Ino, size: u64) {
-        let rest = (size, size.next_multiple_of(fuse::page_size()));
+        let rest = FileRange::new(size, size.next_multiple_of(fuse::page_size()));
         let pending = self.in_flight.overlapping(ino, rest);
-        if rest.0 == rest.1 {
+        if rest.is_empty() {
             return;
         }
         if pending.is_empty() {
@@ -153,14 +155,15 @@ impl PageCache {
     async fn send_size(&self, ino: Ino, size: u64) {
         let Some(notifier) = self.kernel.notifier.get().cloned() else { return };
         let has_unlocked_page =
-            |locked: &[(u64, Range)]| unlocked_page(size, locked, fuse::page_size()).is_some();
-        let pending = self.in_flight.overlapping(ino, ALL);
+            |locked: &[PendingPages]| unlocked_page(size, locked, fuse::page_size()).is_some();
+        let pending = self.in_flight.overlapping(ino, FileRange::ALL);
         if !has_unlocked_page(&pending) {
             // Later requests are not awaited, since they might never cease.
             wait_for_requests(&self.world, &self.in_flight, ino, &pending).await;
         }
         self.drop_invalid_ranges(ino, size).await;
-        let (fs, locked) = (self.sessions.fs(), self.in_flight.overlapping(ino, ALL));
+        let fs = self.sessions.fs();
+        let locked = self.in_flight.overlapping(ino, FileRange::ALL);
         // The lock may have moved again, and a read may still use this size.
         let current = || fs.cached_size(ino_in(ino)).or(Some(size));
         // The size takes effect before the hint blocks on a page.
@@ -177,10 +180,10 @@ pub(super) async fn wait_for_requests(
     world: &World,
     all: &InFlightIo,
     ino: Ino,
-    pending: &[(u64, Range)],
+    pending: &[PendingPages],
 ) {
     let mut backoff = BACKOFF;
-    while all.overlapping(ino, ALL).iter().any(|io| pending.contains(io)) {
+    while all.overlapping(ino, FileRange::ALL).iter().any(|io| pending.contains(io)) {
         backoff.wait(world).await;
     }
 }

@@ -10,7 +10,7 @@ use tokio::sync::RwLock;
 use crate::{
     bug::InternalBug,
     kernel_cache::{
-        in_flight::{Range, unlocked_page},
+        in_flight::{PendingPages, unlocked_page},
         inodes::LookupCounts,
         kernel::Notifier,
     },
@@ -37,7 +37,7 @@ impl SizeHints {
         notifier: &Notifier,
         ino: Ino,
         size: fs::CurrentSize<'_>,
-        locked: &[(u64, Range)],
+        locked: &[PendingPages],
     ) -> Option<u64> {
         let _in_flight = self.in_flight.read().await;
         let size = size().filter(|_| !InternalBug::NoSizeHint.is_enabled())?;

@@ -19,10 +19,7 @@ use tokio::sync::Notify;
 use world::Time;
 
 use super::pause;
-use crate::{
-    filesystem::MountedFs,
-    kernel_cache::in_flight::{ALL, Range},
-};
+use crate::{filesystem::MountedFs, kernel_cache::range::FileRange};
 
 /// For how many milliseconds the thread of a call loses the processor, at each point.
 #[derive(Clone, Copy, Default)]
@@ -127,8 +124,8 @@ impl Model {
     }
 
     /// Drops the pages in order, and waits for each that is locked.
-    async fn drop_pages(&self, (from, to): Range) {
-        let mut rest = from - from % page_size()..to;
+    async fn drop_pages(&self, range: FileRange) {
+        let mut rest = range.whole_pages(page_size()).start()..range.end();
         while let Some(offset) = self.step(|it| {
             it.pages.keys().chain(&it.locked).copied().filter(|at| rest.contains(at)).min()
         }) {
@@ -158,7 +155,7 @@ impl Model {
             pause(self.step(|it| it.stall_before_zeroing)).await;
         }
         self.step(|it| it.pages.get_mut(&last).map(|page| page[kept as usize..].fill(0)));
-        self.drop_pages(ALL).await;
+        self.drop_pages(FileRange::ALL).await;
     }
 
     async fn fetch(&self, handle: Option<u64>, by: Process, stalls: Stalls) {
@@ -272,7 +269,11 @@ impl Model {
     pub(super) async fn append(&self, handle: u64, length: u64, stalls: Stalls) {
         let offset = self.step(|it| it.size);
         let end = offset + length;
-        let dropped = if self.step(|it| it.writes_drop_pages) { (offset, end) } else { (0, 0) };
+        let dropped = if self.step(|it| it.writes_drop_pages) {
+            FileRange::new(offset, end)
+        } else {
+            FileRange::EMPTY
+        };
         self.drop_pages(dropped).await;
         pause(stalls.before_request).await;
         let options = WriteOptions { append: true, ..WriteOptions::default() };

@@ -16,7 +16,10 @@ use tokio::sync::{oneshot, watch};
 use world::{Time, Wall};
 
 use super::{Model, Stalls, pause, process};
-use crate::kernel_cache::kernel::{Abilities, Alias, Connection, Measurement, SizeProbe};
+use crate::{
+    kernel_cache::kernel::{Abilities, Alias, Connection, Measurement, SizeProbe},
+    kernel_cache::range::FileRange,
+};
 
 const DAEMON: u32 = 0;
 const BLOCKED_AFTER: Duration = Duration::from_millis(45);
@@ -49,8 +52,8 @@ impl Connection for Model {
         if stuck > timeout {
             return Err(InvalidationTimeout(ino));
         }
-        if let Some(range) = invalidated_pages(&what).filter(|_| ino == self.ino) {
-            self.drop_pages(range).await;
+        if let Some((from, to)) = invalidated_pages(&what).filter(|_| ino == self.ino) {
+            self.drop_pages(FileRange::new(from, to)).await;
         }
         Ok(())
     }
