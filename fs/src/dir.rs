@@ -16,8 +16,9 @@ use crate::{
         inode::{Body, FileType},
         version::Version,
     },
+    sharing::state::loans::lent::NewEntry,
     sharing::state::loans::{Want, borrowed::MAX_BATCH},
-    txn::{Found, Need, PageKind, Stop, Tx},
+    txn::{Found, FoundLeaf, Need, PageKind, Stop, Tx},
 };
 
 /// The maximum depth of a directory's tree.
@@ -52,8 +53,8 @@ impl Tx<'_> {
 
     /// The depth and address of the leaf page for `hash`. `None` in a directory without pages.
     fn leaf(&mut self, dir: InodeNo, hash: NameHash) -> Result<Option<(u8, Offset)>, Stop> {
-        let last_leaf = self.last_leaf.filter(|(of, to, _)| (*of, *to) == (dir, hash));
-        for depth in last_leaf.map_or(0, |(.., depth)| depth)..=MAX_DEPTH {
+        let last_leaf = self.last_leaf.filter(|leaf| leaf.dir == dir && leaf.hash == hash);
+        for depth in last_leaf.map_or(0, |leaf| leaf.depth)..=MAX_DEPTH {
             let Some(extent) = self.inode(dir)?.extent(depth as usize) else {
                 if depth == 0 {
                     return Ok(None);
@@ -62,7 +63,7 @@ impl Tx<'_> {
             };
             let at = page_at(extent, hash.prefix(depth));
             if !self.directory(at, dir.lock())?.is_split() {
-                self.last_leaf = Some((dir, hash, depth));
+                self.last_leaf = Some(FoundLeaf { dir, hash, depth });
                 return Ok(Some((depth, at)));
             }
         }
@@ -138,7 +139,7 @@ impl Tx<'_> {
         }
         self.inode_mut(dir)?.size += 1;
         self.state.changed_directories.add(dir, self.ctx.world.clock.now());
-        self.state.lent.newest_entry = Some((dir, hash));
+        self.state.lent.newest_entry = Some(NewEntry { dir, hash });
         Ok(())
     }
 
@@ -189,7 +190,7 @@ impl Tx<'_> {
             let now = self.now();
             self.inode_mut(dir)?.note_removal(now);
             self.state.changed_directories.add(dir, self.ctx.world.clock.now());
-            self.state.lent.newest_entry = Some((dir, hash));
+            self.state.lent.newest_entry = Some(NewEntry { dir, hash });
             Ok(())
         } else {
             Err(Error::NotFound.into())

@@ -296,7 +296,7 @@ fn append_replies() -> Vec<Vec<u8>> {
 
 fn loan(input: &[u8]) -> Option<()> {
     let (_, loan) = LentInode::decode(input).ok()?.into_loan(SESSION, world::Time::ZERO)?;
-    for offset in [0, loan.data.0, u64::MAX] {
+    for offset in [0, loan.data.offset, u64::MAX] {
         loan.read(offset, u64::MAX);
     }
     Some(())

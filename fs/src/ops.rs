@@ -40,6 +40,7 @@ use crate::{
         geometry::InodeNo,
         inode::{FileType, Inode, Timestamp},
     },
+    sharing::state::loans::borrowed::FileSize,
     txn::{
         Effect, Stop, Tx,
         guard::{self, Subject},
@@ -102,11 +103,12 @@ const fn type_of(kind: Kind) -> FileType {
     }
 }
 
-/// `cached` is the size and the number of unallocated dirty pages of a cached regular file.
-fn attributes(ino: InodeNo, inode: &Inode, cached: Option<(u64, u64)>) -> Attributes {
+/// `cached` is the size of a cached or borrowed regular file.
+fn attributes(ino: InodeNo, inode: &Inode, cached: Option<FileSize>) -> Attributes {
     let is_directory = inode.file_type() == Some(FileType::Directory);
     // Dirty pages count as blocks even before they are allocated.
-    let (size, unallocated) = cached.unwrap_or((inode.size, 0));
+    let FileSize { bytes: size, unallocated_pages } =
+        cached.unwrap_or(FileSize { bytes: inode.size, unallocated_pages: 0 });
     Attributes {
         ino,
         generation: u64::from(inode.generation),
@@ -117,7 +119,7 @@ fn attributes(ino: InodeNo, inode: &Inode, cached: Option<(u64, u64)>) -> Attrib
         nlink: inode.links,
         // On disk, a directory's size is its number of entries, but programs expect bytes.
         size: if is_directory { 4096.max(size * 32) } else { size },
-        blocks: inode.blocks.saturating_add(unallocated * BLOCKS_PER_PAGE),
+        blocks: inode.blocks.saturating_add(unallocated_pages * BLOCKS_PER_PAGE),
         rdev: inode.device,
         atime: wall(inode.atime),
         mtime: wall(inode.mtime),
@@ -130,8 +132,11 @@ impl Tx<'_> {
     fn entry(&mut self, ino: InodeNo, valid_until: Time) -> Result<Entry, Stop> {
         self.live(ino)?;
         let cached = self.state.cache.inode(ino).filter(|cached| cached.is_regular());
-        let size = cached.map(|cached| (cached.size, cached.data.unallocated()));
-        let size = self.loan(ino).map_or(size, |loan| loan.file);
+        let size = cached.map(|cached| FileSize {
+            bytes: cached.size,
+            unallocated_pages: cached.data.unallocated(),
+        });
+        let size = self.loan(ino).map_or(size, |loan| loan.size);
         let valid_until = self.limit_to_loans(valid_until);
         let number = self.state.replica_files.kernel_number(ino);
         let inode = self.inode(ino)?;

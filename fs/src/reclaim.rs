@@ -33,6 +33,7 @@ use crate::{
         xattrs::overflow,
     },
     prefetch::Prefetcher,
+    space::state::BitmapBit,
     txn::{Access, Effect, Stop, Tx, driver::Driver},
     writeback::Writeback,
 };
@@ -288,7 +289,7 @@ impl Reclaim {
             let extents = || batch.iter().flat_map(Victim::extents);
             self.driver
                 .run_as(Access::Finish, |tx| {
-                    tx.reservations.extend(extents().map(|extent| (extent.map(), extent.slot())));
+                    tx.reservations.extend(extents().map(BitmapBit::of));
                     batch.iter().try_for_each(|victim| tx.free_victim(victim))
                 })
                 .await?;

@@ -29,8 +29,16 @@ pub(crate) struct Segments {
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Search {
     attempts: u32,
-    /// A segment that follows a used one and is unused itself, and the allowed gap.
-    boundary: Option<(u32, u32)>,
+    boundary: Option<Boundary>,
+}
+
+/// The end of the used segments, as far as a search knows.
+#[derive(Clone, Copy)]
+struct Boundary {
+    /// A segment that follows a used segment, and is unused itself.
+    unused: u32,
+    /// The allowed gap after the used segments.
+    gap: u32,
 }
 
 impl Search {
@@ -47,11 +55,12 @@ impl Search {
         let number = if attempt < IN_ORDER {
             last.map_or(0, |last| last.get() + 1) % segments.count
         } else if attempt < AFTER_USED {
-            let (boundary, gap) = match self.boundary {
+            let Boundary { unused: boundary, gap } = match self.boundary {
                 Some(known) => known,
-                None => *self
-                    .boundary
-                    .insert((segments.boundary(disk).await?, slots::count(disk).await?)),
+                None => *self.boundary.insert(Boundary {
+                    unused: segments.boundary(disk).await?,
+                    gap: slots::count(disk).await?,
+                }),
             };
             match attempt.checked_sub(AMONG_USED) {
                 None => random(boundary),
@@ -68,7 +77,7 @@ impl Search {
 
     /// Whether `segment` lies after the used ones that the search knows.
     pub(crate) fn is_new(&self, segment: SegmentNo) -> bool {
-        self.boundary.is_some_and(|(boundary, _)| segment.get() >= boundary)
+        self.boundary.is_some_and(|boundary| segment.get() >= boundary.unused)
     }
 }
 

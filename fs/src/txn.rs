@@ -34,7 +34,7 @@ use crate::{
         inode::{FileType, InodeBlock, Timestamp},
         text::TextPage,
     },
-    space::state::ExtentClass,
+    space::state::{BitmapBit, ExtentClass},
     state::State,
 };
 
@@ -79,6 +79,14 @@ pub(crate) enum Access {
     Finish,
 }
 
+/// The depth at which a search has found the leaf for `hash` in the directory `dir`.
+#[derive(Clone, Copy)]
+pub(crate) struct FoundLeaf {
+    pub dir: InodeNo,
+    pub hash: NameHash,
+    pub depth: u8,
+}
+
 /// One attempt at an operation.
 pub(crate) struct Tx<'a> {
     pub ctx: &'a Context,
@@ -90,7 +98,7 @@ pub(crate) struct Tx<'a> {
     pub last_found: Option<Found>,
     /// The depth of the leaf that the last search reached, by directory and hash. Pages never
     /// merge, so the next search for that hash can start there.
-    pub last_leaf: Option<(InodeNo, NameHash, u8)>,
+    pub last_leaf: Option<FoundLeaf>,
     /// Staged inodes. The flag marks those that are new rather than changed.
     inodes: Vec<(InodeNo, InodeBlock, bool)>,
     /// Staged metadata pages, with their locks and the same flag.
@@ -109,7 +117,7 @@ pub(crate) struct Tx<'a> {
     /// The usage of a quota that an earlier attempt asked for.
     pub recalled: Option<Box<RecalledUsage>>,
     /// Extents reserved in this attempt, by bitmap address and bit.
-    pub reservations: Vec<(Offset, u32)>,
+    pub reservations: Vec<BitmapBit>,
     /// Where the next search for a free extent of each class starts.
     pub hints: Vec<(ExtentClass, u32)>,
 }

@@ -198,9 +198,9 @@ impl Invalidator {
         let ino = state.replica_files.current(ino).ok()?;
         if let Some(loan) = state.borrowed.get(ino) {
             return loan
-                .file
+                .size
                 .filter(|_| self.ctx.world.clock.now() < loan.until)
-                .map(|(size, _)| size);
+                .map(|size| size.bytes);
         }
         if state.open_files.is_open(ino) {
             state.cache.unpack(ino);

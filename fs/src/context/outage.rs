@@ -27,15 +27,22 @@ pub(crate) struct Outage {
     is_stopping: AtomicBool,
     /// The mount was stopped during an outage, and had no unsaved changes.
     is_abandoned: AtomicBool,
-    /// What each stalled wait is for, by its start and a serial number.
-    stalls: Mutex<BTreeMap<(Time, u64), &'static str>>,
+    /// What each stalled wait is for.
+    stalls: Mutex<BTreeMap<StallKey, &'static str>>,
     next_stall: AtomicU64,
+}
+
+/// Orders the stalled waits by their start.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct StallKey {
+    since: Time,
+    serial: u64,
 }
 
 /// Lists a wait as stalled until it is dropped.
 pub(super) struct Stall<'a> {
     outage: &'a Outage,
-    key: (Time, u64),
+    key: StallKey,
 }
 
 impl Drop for Stall<'_> {
@@ -72,7 +79,7 @@ impl Outage {
     }
 
     pub(super) fn begin_stall(&self, since: Time, waiting_for: &'static str) -> Stall<'_> {
-        let key = (since, self.next_stall.fetch_add(1, Ordering::Relaxed));
+        let key = StallKey { since, serial: self.next_stall.fetch_add(1, Ordering::Relaxed) };
         self.stalls.lock().insert(key, waiting_for);
         Stall { outage: self, key }
     }
@@ -82,6 +89,6 @@ impl Outage {
     pub(crate) fn oldest_stall(&self) -> Option<(Time, &'static str)> {
         let stalls = self.stalls.lock();
         let oldest = stalls.iter().min_by_key(|(_, cause)| **cause == LOCK_HOLDER);
-        oldest.map(|((since, _), cause)| (*since, *cause))
+        oldest.map(|(key, cause)| (key.since, *cause))
     }
 }

@@ -102,7 +102,7 @@ impl Fs {
                     && cursors.is_streaming(&bytes_of(ahead.pages.clone()), capacity)
                 {
                     let now = self.ctx.world.clock.now();
-                    tx.state.cache.read_ahead_limit.record_stream((ino, ahead.stream), now);
+                    tx.state.cache.read_ahead_limit.record_stream(ino, ahead.stream, now);
                 }
                 if was_prefetched {
                     tx.state.prefetch.small_file_debt.on_use(size);

@@ -42,7 +42,7 @@ impl Prefetcher {
             let Some(cached) = cache.inode_mut(ino) else { return };
             let Some(ahead) = cached.data.cursors.begin_sequence(bytes, limit) else { return };
             let end = ahead.pages.end.min(cached.size.div_ceil(PAGE));
-            cache.read_ahead_limit.record_stream((ino, ahead.stream), self.ctx.world.clock.now());
+            cache.read_ahead_limit.record_stream(ino, ahead.stream, self.ctx.world.clock.now());
             ahead.pages.start..end
         };
         if !pages.is_empty() {

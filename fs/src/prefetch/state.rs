@@ -72,12 +72,19 @@ impl LockMisses {
     }
 }
 
+/// [`REGION_INODES`] inodes with adjacent numbers.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Region {
+    segment: SegmentNo,
+    number: u32,
+}
+
 /// The inodes with a recent miss.
 #[derive(Default)]
 pub(crate) struct MissTracker {
     missed: BTreeSet<InodeNo>,
-    /// The regions that were prefetched for these misses, by segment and number.
-    regions: BTreeSet<(SegmentNo, u32)>,
+    /// The regions that were prefetched for these misses.
+    regions: BTreeSet<Region>,
     last_miss: Option<Time>,
     /// The batch size grows only after this many misses.
     pub threshold: usize,
@@ -94,7 +101,9 @@ impl MissTracker {
     /// Whether the misses amount to a tree walk for which the region of `ino` is new.
     pub(crate) fn enter_region(&mut self, ino: InodeNo) -> bool {
         self.missed.len() >= WALK_MISSES
-            && self.regions.insert((ino.segment(), ino.index() / REGION_INODES))
+            && self
+                .regions
+                .insert(Region { segment: ino.segment(), number: ino.index() / REGION_INODES })
     }
 
     /// Records a miss and returns the number of inodes to fetch, which doubles with each new inode.

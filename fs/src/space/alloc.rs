@@ -24,6 +24,7 @@ use crate::{
     },
     search::{Search, Segments},
     space::dirty_segments,
+    space::state::BitmapBit,
     txn::{Access, Effect, Need, PageKind, Stop, Tx, driver::Driver},
 };
 
@@ -104,8 +105,8 @@ impl Tx<'_> {
         let mut from = if hint < slots { hint } else { 0 };
         for _ in 0..=slots {
             let Some(bit) = self.bitmap(at, lock)?.find_free(0, slots, from) else { break };
-            let is_reserved =
-                self.state.allocator.is_reserved(at, bit) || self.reservations.contains(&(at, bit));
+            let is_reserved = self.state.allocator.is_reserved(at, bit)
+                || self.reservations.contains(&BitmapBit { bitmap: at, bit });
             if !is_reserved {
                 self.hints.retain(|(class_of_hint, _)| *class_of_hint != key);
                 self.hints.push((key, bit + 1));
@@ -131,7 +132,7 @@ impl Tx<'_> {
             // Cleanup after a crash of this mount must see that the class was in use.
             self.bitmap_mut(extent.map(), extent.segment().space_lock())?;
         }
-        self.reservations.push((extent.map(), extent.slot()));
+        self.reservations.push(BitmapBit::of(extent));
         Ok(extent)
     }
 

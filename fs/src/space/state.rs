@@ -19,6 +19,19 @@ const USEFUL_ALLOCATIONS: usize = 64;
 /// Identifies one extent bitmap of a space segment: the extents' use and their size class.
 pub(crate) type ExtentClass = (ExtentKind, u8);
 
+/// The bit that says whether an extent is in use.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct BitmapBit {
+    pub bitmap: Offset,
+    pub bit: u32,
+}
+
+impl BitmapBit {
+    pub(crate) fn of(extent: Extent) -> Self {
+        Self { bitmap: extent.map(), bit: extent.slot() }
+    }
+}
+
 /// The allocation state of a mount. The bitmaps themselves are pages in the cache.
 ///
 /// Invariant: a reserved extent is free in its bitmap but may hold data. It is not allocated again,
@@ -29,12 +42,14 @@ pub(crate) struct Allocator {
     /// The bit at which the search for a free inode starts.
     inode_hint: u32,
     space_segment: Option<SegmentNo>,
-    /// The search that found `space_segment`, and the allocations since.
-    space_search: (Search, usize),
+    /// The search that found `space_segment`.
+    space_search: Search,
+    /// The allocations since that search.
+    allocations: usize,
     /// The bit at which the search for a free extent of each class starts.
     extent_hints: BTreeMap<ExtentClass, u32>,
-    /// Reserved extents, by bitmap address and bit. They may lie in earlier space segments.
-    reserved: BTreeSet<(Offset, u32)>,
+    /// Reserved extents. They may lie in earlier space segments.
+    reserved: BTreeSet<BitmapBit>,
 }
 
 impl Allocator {
@@ -65,17 +80,18 @@ impl Allocator {
 
     /// Where the search for the next space segment continues.
     pub(crate) fn space_search(&self) -> (Search, Option<SegmentNo>) {
-        let (search, allocations) = self.space_search;
-        let continues = allocations < USEFUL_ALLOCATIONS && self.space_segment.is_some();
-        (if continues { search } else { Search::default() }, self.space_segment)
+        let continues = self.allocations < USEFUL_ALLOCATIONS && self.space_segment.is_some();
+        (if continues { self.space_search } else { Search::default() }, self.space_segment)
     }
 
     pub(crate) fn restart_space_search(&mut self) {
-        self.space_search = Default::default();
+        self.space_search = Search::default();
+        self.allocations = 0;
     }
 
     pub(crate) fn use_space_segment(&mut self, segment: SegmentNo, search: Search) {
-        self.space_search = (search, 0);
+        self.space_search = search;
+        self.allocations = 0;
         self.space_segment = Some(segment);
         self.extent_hints.clear();
     }
@@ -85,31 +101,27 @@ impl Allocator {
     }
 
     /// Applies the reservations and the search hints of a successful transaction.
-    pub(crate) fn apply(
-        &mut self,
-        reservations: Vec<(Offset, u32)>,
-        hints: Vec<(ExtentClass, u32)>,
-    ) {
+    pub(crate) fn apply(&mut self, reservations: Vec<BitmapBit>, hints: Vec<(ExtentClass, u32)>) {
         for reservation in reservations {
             assert!(self.reserved.insert(reservation), "an extent was reserved twice");
         }
-        self.space_search.1 += hints.len();
+        self.allocations += hints.len();
         self.extent_hints.extend(hints);
     }
 
     pub(crate) fn is_reserved(&self, bitmap: Offset, bit: u32) -> bool {
-        self.reserved.contains(&(bitmap, bit))
+        self.reserved.contains(&BitmapBit { bitmap, bit })
     }
 
     /// Returns whether the extent was reserved.
     pub(crate) fn unreserve(&mut self, extent: Extent) -> bool {
-        self.reserved.remove(&(extent.map(), extent.slot()))
+        self.reserved.remove(&BitmapBit::of(extent))
     }
 
     /// Whether an extent is reserved in a segment whose lock is in `span`.
     pub(crate) fn has_reservations_in(&self, span: Span) -> bool {
-        self.reserved.iter().any(|(bitmap, _)| {
-            Block::at(*bitmap).and_then(Block::lock).is_some_and(|lock| span.contains(lock))
+        self.reserved.iter().any(|it| {
+            Block::at(it.bitmap).and_then(Block::lock).is_some_and(|lock| span.contains(lock))
         })
     }
 

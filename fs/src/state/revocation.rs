@@ -113,7 +113,10 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::layout::geometry::{ExtentKind, SegmentNo};
+    use crate::{
+        layout::geometry::{ExtentKind, SegmentNo},
+        space::state::BitmapBit,
+    };
 
     /// If the bitmap were released first, the freed inode's bits would stay set.
     #[test]
@@ -131,7 +134,8 @@ mod tests {
     fn reservation_pins_an_earlier_segment() {
         let [old, new] = [3, 4].map(|number| SegmentNo::new(number).unwrap());
         let mut state = State::new();
-        state.allocator.apply(vec![(old.extent_bitmap(ExtentKind::Data, 0), 7)], Vec::new());
+        let reserved = BitmapBit { bitmap: old.extent_bitmap(ExtentKind::Data, 0), bit: 7 };
+        state.allocator.apply(vec![reserved], Vec::new());
         state.allocator.use_space_segment(new, crate::search::Search::default());
         assert!(!state.is_idle(Span::one(old.space_lock())));
         assert!(state.is_idle(Span::one(new.space_lock())));

@@ -46,13 +46,23 @@ struct Progress<'a> {
     length: u64,
     /// The part of `cost` that is flushed.
     flushed: u64,
-    /// When the current sample began, and what the mount had flushed by then.
-    sample_start: (Time, u64),
+    sample_start: SampleStart,
+}
+
+/// The start of a measurement of the disk's rate.
+#[derive(Clone, Copy)]
+struct SampleStart {
+    at: Time,
+    /// What the mount had flushed by then.
+    flushed_total: u64,
 }
 
 impl<'a> Progress<'a> {
     fn new(ctx: &'a Context, cost: u64, length: u64) -> Self {
-        let sample_start = (ctx.world.clock.now(), ctx.state.lock().throttle.flushed_total());
+        let sample_start = SampleStart {
+            at: ctx.world.clock.now(),
+            flushed_total: ctx.state.lock().throttle.flushed_total(),
+        };
         Self { ctx, cost, length, flushed: 0, sample_start }
     }
 
@@ -68,13 +78,13 @@ impl<'a> Progress<'a> {
         let dirty = state.dirty_cost();
         // Concurrent jobs share the disk, so the sample covers all of them.
         let total = state.throttle.flushed_total() + share;
-        let (began, before) = self.sample_start;
+        let SampleStart { at: began, flushed_total: before } = self.sample_start;
         let elapsed = now.since(began);
         let capacity = self.ctx.config.cache_bytes;
         state.throttle.record_sample(total.saturating_sub(before), elapsed, capacity);
         state.throttle.record_flush(share, dirty, now);
         if elapsed >= RELIABLE_SAMPLE {
-            self.sample_start = (now, total);
+            self.sample_start = SampleStart { at: now, flushed_total: total };
         }
         self.ctx.admit_writers(&mut state);
     }

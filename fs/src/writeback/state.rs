@@ -23,6 +23,12 @@ fn is_stream(cached: &CachedInode) -> bool {
     cached.size.saturating_sub(cached.inode.size).min(cached.data.dirty_bytes()) >= STREAM_BYTES
 }
 
+struct DirtyFile {
+    ino: InodeNo,
+    /// When the file became dirty.
+    since: Time,
+}
+
 /// The write-back queue and the count of busy inodes.
 ///
 /// Invariants:
@@ -32,8 +38,8 @@ fn is_stream(cached: &CachedInode) -> bool {
 ///   busy: it cannot be evicted or claimed again, and a revocation of its lock waits.
 #[derive(Default)]
 pub(crate) struct WritebackQueue {
-    /// Dirty files, oldest first, each with the time at which it became dirty.
-    queue: BTreeMap<u64, (InodeNo, Time)>,
+    /// Dirty files, oldest first.
+    queue: BTreeMap<u64, DirtyFile>,
     last_key: u64,
     /// Files that background write-back skips, each with the number of waiting operations.
     pauses: BTreeMap<InodeNo, u32>,
@@ -53,12 +59,12 @@ impl WritebackQueue {
 
     /// The dirty files, oldest first.
     pub(crate) fn files(&self) -> impl Iterator<Item = InodeNo> {
-        self.queue.values().map(|(ino, _)| *ino)
+        self.queue.values().map(|it| it.ino)
     }
 
     /// As [`Self::files`], with the time at which each became dirty.
     pub(crate) fn files_with_times(&self) -> impl Iterator<Item = (InodeNo, Time)> {
-        self.queue.values().copied()
+        self.queue.values().map(|it| (it.ino, it.since))
     }
 
     /// The dirty files whose lock is in `span`.
@@ -80,7 +86,7 @@ impl WritebackQueue {
         } else if cached.queue_key.is_none() {
             self.last_key += 1;
             cached.queue_key = Some(self.last_key);
-            self.queue.insert(self.last_key, (ino, now));
+            self.queue.insert(self.last_key, DirtyFile { ino, since: now });
         }
     }
 

@@ -28,14 +28,27 @@ pub(crate) struct DistanceLimit {
     pub most: u64,
 }
 
+/// A read sequence that gets read-ahead.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct StreamId {
+    ino: InodeNo,
+    /// The offset at which the sequence began.
+    start: u64,
+}
+
+/// The times of a stream's first and last read-ahead.
+struct StreamUse {
+    first: Time,
+    last: Time,
+}
+
 /// What a mount knows about its disk's latency and its streams.
 #[derive(Default)]
 pub(crate) struct ReadAheadLimit {
     /// The moving average over reads that started on an idle disk. Other reads also wait behind the
     /// mount's own read-ahead, so the distance would grow because it had grown.
     latency: Duration,
-    /// The times of each stream's first and last read-ahead.
-    streams: BTreeMap<(InodeNo, u64), (Time, Time)>,
+    streams: BTreeMap<StreamId, StreamUse>,
     /// The number of streams that share the memory.
     active: usize,
 }
@@ -46,13 +59,15 @@ impl ReadAheadLimit {
         self.latency = if self.latency.is_zero() { took } else { (3 * self.latency + took) / 4 };
     }
 
-    /// Records a read-ahead for a stream, which is a file and the start of a sequence in it.
-    pub(crate) fn record_stream(&mut self, stream: (InodeNo, u64), now: Time) {
-        self.streams.entry(stream).or_insert((now, now)).1 = now;
-        self.streams.retain(|_, (_, last)| now.since(*last) < STREAM_TIMEOUT);
-        let is_active = |(first, last): &&(Time, Time)| {
-            now.since(*last) <= last.since(*first).max(MIN_STREAM_TIMEOUT)
-        };
+    /// Records a read-ahead for the sequence that began at `start` in the file `ino`.
+    pub(crate) fn record_stream(&mut self, ino: InodeNo, start: u64, now: Time) {
+        self.streams
+            .entry(StreamId { ino, start })
+            .or_insert(StreamUse { first: now, last: now })
+            .last = now;
+        self.streams.retain(|_, it| now.since(it.last) < STREAM_TIMEOUT);
+        let is_active =
+            |it: &&StreamUse| now.since(it.last) <= it.last.since(it.first).max(MIN_STREAM_TIMEOUT);
         self.active = self.streams.values().filter(is_active).count();
     }
 
@@ -80,7 +95,7 @@ mod tests {
             let mut limit = ReadAheadLimit::default();
             for step in 0..512 {
                 let now = Time::ZERO + Duration::from_millis(2 * step);
-                limit.record_stream((InodeNo(1), sequence_of_step(step)), now);
+                limit.record_stream(InodeNo(1), sequence_of_step(step), now);
             }
             limit.pages(512 * MIB, None).most * PAGE / MIB
         };
@@ -91,7 +106,7 @@ mod tests {
     fn slow_link_bounds_the_distances() {
         let flow = Flow { rate: MIB, latency: Duration::from_secs(1), advanced: Time::ZERO };
         let mut limit = ReadAheadLimit::default();
-        (1..=2).for_each(|start| limit.record_stream((InodeNo(1), start), Time::ZERO));
+        (1..=2).for_each(|start| limit.record_stream(InodeNo(1), start, Time::ZERO));
         assert_eq!(limit.pages(512 * MIB, Some(flow)).most * PAGE, MIB);
     }
 
@@ -106,9 +121,9 @@ mod tests {
         limit.record_latency(Duration::from_millis(10));
         assert_eq!(mib(&limit), [20, 256]);
         limit.record_latency(Duration::from_secs(1));
-        (1..=8).for_each(|start| limit.record_stream((InodeNo(1), start), Time::ZERO));
+        (1..=8).for_each(|start| limit.record_stream(InodeNo(1), start, Time::ZERO));
         assert_eq!(mib(&limit), [64, 32]);
-        limit.record_stream((InodeNo(1), 1), Time::ZERO + STREAM_TIMEOUT);
+        limit.record_stream(InodeNo(1), 1, Time::ZERO + STREAM_TIMEOUT);
         (0..30).for_each(|_| limit.record_latency(Duration::from_millis(1)));
         assert_eq!(mib(&limit), [8, 256]);
     }

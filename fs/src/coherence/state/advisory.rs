@@ -78,6 +78,15 @@ impl File {
     }
 }
 
+/// The next try to become the sole user of a file.
+///
+/// Invariant: `MIN_PROBE_DELAY <= delay <= MAX_PROBE_DELAY`.
+struct NextProbe {
+    at: Time,
+    /// The pause after that try.
+    delay: Duration,
+}
+
 /// The advisory locks of a mount.
 ///
 /// Invariant: a request is decided locally only while no owner on this mount may hold a lock on the
@@ -90,9 +99,8 @@ pub(crate) struct AdvisoryLocks {
     pub turn_locks: BTreeSet<InodeNo>,
     /// The number of the last request to the service.
     last_request: u64,
-    /// Open files for which this mount has tried to become the sole user, each with the time of the
-    /// next try and the delay after that.
-    probes: BTreeMap<InodeNo, (Time, Duration)>,
+    /// Open files for which this mount has tried to become the sole user.
+    probes: BTreeMap<InodeNo, NextProbe>,
 }
 
 impl AdvisoryLocks {
@@ -241,10 +249,15 @@ impl AdvisoryLocks {
 
     /// Whether it is time to try again to become the sole user of `ino`.
     pub(crate) fn is_probe_due(&mut self, ino: InodeNo, now: Time) -> bool {
-        let (next_try, delay) = *self.probes.entry(ino).or_insert((now, MIN_PROBE_DELAY));
-        let due = next_try <= now;
+        let next = self.probes.entry(ino).or_insert(NextProbe { at: now, delay: MIN_PROBE_DELAY });
+        assert!(
+            (MIN_PROBE_DELAY..=MAX_PROBE_DELAY).contains(&next.delay),
+            "a delay is out of bounds"
+        );
+        let due = next.at <= now;
         if due {
-            self.probes.insert(ino, (now + delay, (delay * 2).min(MAX_PROBE_DELAY)));
+            *next =
+                NextProbe { at: now + next.delay, delay: (next.delay * 2).min(MAX_PROBE_DELAY) };
         }
         due
     }

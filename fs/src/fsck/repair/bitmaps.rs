@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use blockstore::{Offset, PAGE};
 
-use super::planner::Planner;
+use super::planner::{AllocationHint, Planner};
 use crate::{
     error::Error,
     layout::{
@@ -65,7 +65,7 @@ impl Planner {
 
     /// Allocates a metadata extent that is unused before the repair too.
     pub(super) fn allocate_extent(&mut self, ino: InodeNo, class: u8) -> Result<Extent, Error> {
-        let (mut segment, mut slot) = self.allocation_hints[usize::from(class)];
+        let AllocationHint { mut segment, mut slot } = self.allocation_hints[usize::from(class)];
         loop {
             if slot == class_slots(class) {
                 (segment, slot) = (segment + 1, 0);
@@ -75,7 +75,7 @@ impl Planner {
             let extent = extent.ok_or(Error::NoSpace)?;
             slot += 1;
             if !self.claimed.contains_key(&extent) && !self.is_marked(extent.map(), extent.slot()) {
-                self.allocation_hints[usize::from(class)] = (segment, slot);
+                self.allocation_hints[usize::from(class)] = AllocationHint { segment, slot };
                 self.claimed.insert(extent, ino);
                 return Ok(extent);
             }

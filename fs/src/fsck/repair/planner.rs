@@ -41,6 +41,13 @@ pub(super) struct Node {
     pub features: Features,
 }
 
+/// The place at which a search for a free extent starts.
+#[derive(Clone, Copy, Default)]
+pub(super) struct AllocationHint {
+    pub segment: u32,
+    pub slot: u32,
+}
+
 pub(super) struct Planner {
     pub tolerant: Arc<TolerantDisk>,
     /// The same disk as `tolerant`.
@@ -62,8 +69,8 @@ pub(super) struct Planner {
     pub bitmaps: BTreeMap<Offset, Option<Bitmap>>,
     /// Space segments from this number on are unused.
     pub space_segments: u32,
-    /// For each size class, the segment and the slot at which the next allocation starts.
-    pub allocation_hints: [(u32, u32); MAX_CLASS as usize + 1],
+    /// For each size class, where the next allocation starts.
+    pub allocation_hints: [AllocationHint; MAX_CLASS as usize + 1],
     /// Every extent that an inode has before or after the repair, with one such inode.
     pub claimed: BTreeMap<Extent, InodeNo>,
     /// Those of `claimed` that are free after the repair.

@@ -3,7 +3,7 @@
 //! Invariant: every committed record is in the ring, or on a write quorum of the set that the header
 //! names. One commit runs at a time, so the writer is at most that commit ahead of the durable point.
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc};
 
 use blockstore::quorum::{Batch, JournalStore, MIN_REPLICAS, Quorum, QuorumJournal, ReplicaSet};
 use futures_util::future::{Either, FutureExt as _, select};
@@ -29,6 +29,14 @@ const REVIEWS_WITH_MISSING_SERVER: u32 = 10;
 /// Its ring then proves that it is complete, so the loss of two servers cannot put it in doubt.
 const MAX_IDLE_REVIEWS: u32 = 600;
 
+/// The last set of replicas that could not be opened.
+#[derive(Default)]
+struct FailedSet {
+    servers: Vec<u64>,
+    /// The reviews that still skip these servers.
+    reviews_to_skip: u32,
+}
+
 #[derive(Default)]
 pub(super) struct QuorumState {
     store: Option<Arc<dyn JournalStore>>,
@@ -41,8 +49,7 @@ pub(super) struct QuorumState {
     epoch: u64,
     /// The position in the last release request to the replicas.
     released: u64,
-    /// The servers of the last failed attempt, and the reviews that still skip them.
-    failed: (Vec<u64>, u32),
+    failed: FailedSet,
     /// The consecutive reviews that have kept the set although it lacks a server.
     short_reviews: u32,
     /// The end of the journal at the last review.
@@ -177,7 +184,8 @@ impl Journal {
             Ok(replicas) => self.switch_replicas(Some((set, replicas))).await,
             Err(error) => {
                 store.remove(&set);
-                self.state.lock().quorum.failed = (set.servers, REVIEWS_BEFORE_RETRY);
+                self.state.lock().quorum.failed =
+                    FailedSet { servers: set.servers, reviews_to_skip: REVIEWS_BEFORE_RETRY };
                 self.switch_replicas(None).await.and(Err(error.into()))
             }
         }
@@ -245,7 +253,7 @@ impl QuorumState {
     /// Releases what the ring has. Returns the servers of the next set if the set must change, now
     /// that `available` are the servers for it.
     fn review(&mut self, available: Vec<u64>, copied: u64) -> Option<Vec<u64>> {
-        self.failed.1 = self.failed.1.saturating_sub(1);
+        self.failed.reviews_to_skip = self.failed.reviews_to_skip.saturating_sub(1);
         if self.is_closed {
             return None;
         }
@@ -259,7 +267,7 @@ impl QuorumState {
             && self.recorded.as_ref().is_some_and(has_quorum);
         let servers = if is_short { Vec::new() } else { available };
         let (Some(set), Some(replicas)) = (&self.recorded, &self.active) else {
-            let is_skipped = self.failed.1 > 0 && self.failed.0 == servers;
+            let is_skipped = self.failed.reviews_to_skip > 0 && self.failed.servers == servers;
             let is_unfinished = self.recorded.is_some() || !self.obsolete.is_empty();
             return (is_unfinished || !(is_short || is_skipped)).then_some(servers);
         };
@@ -276,6 +284,8 @@ impl QuorumState {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use blockstore::{Fence, testing::MemoryDisk};
     use lockservice::SessionId;
 

@@ -18,14 +18,21 @@ use crate::{
 
 pub(super) type UsageByQuota = BTreeMap<QuotaId, Usage>;
 
+/// The journal slot of a mount, and the session that holds the slot.
+#[derive(Clone, Copy)]
+struct SlotOwner {
+    slot: u32,
+    session: SessionId,
+}
+
 /// What the mounts of one journal slot have added to each quota.
 ///
 /// Invariant: `current - journaled` is the sum of `charge - journaled_charge` over all cached
 /// inodes.
 #[derive(Default)]
 pub(crate) struct Ledger {
-    /// The slot and this mount's session. `None` while the mount is read-only.
-    owner: Option<(u32, SessionId)>,
+    /// `None` while the mount is read-only.
+    owner: Option<SlotOwner>,
     /// The usage as of the last record.
     journaled: UsageByQuota,
     /// The usage that programs see, with uncommitted changes and dirty data.
@@ -45,7 +52,7 @@ pub(crate) struct Ledger {
 impl Ledger {
     /// Starts an empty ledger for `slot`.
     pub(crate) fn new(slot: u32, session: SessionId) -> Self {
-        Self { owner: Some((slot, session)), ..Self::default() }
+        Self { owner: Some(SlotOwner { slot, session }), ..Self::default() }
     }
 
     /// Adds a page that the slot's previous owner left. That mount's unwritten data is lost.
@@ -61,7 +68,7 @@ impl Ledger {
     }
 
     pub(crate) fn slot(&self) -> Option<u32> {
-        self.owner.map(|(slot, _)| slot)
+        self.owner.map(|owner| owner.slot)
     }
 
     /// This slot's part of the usage of `quota`, including changes that are not journaled yet.
@@ -170,7 +177,7 @@ impl Ledger {
 
     /// The changed pages with their numbers, for a record that has all changed inodes.
     pub(crate) fn take_changed_pages(&mut self) -> Vec<(u32, TextPage)> {
-        let Some((_, session)) = self.owner else { return Vec::new() };
+        let Some(SlotOwner { session, .. }) = self.owner else { return Vec::new() };
         let numbers = std::mem::take(&mut self.changed).into_iter();
         numbers.map(|number| (number, self.encode(number, session))).collect()
     }

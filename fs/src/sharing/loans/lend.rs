@@ -86,7 +86,9 @@ impl Sharing {
         let (from, count, inodes) = match request.want() {
             Want::Entries { from, count, inodes } => (Some(from), count, inodes),
             // A program that looks at a directory that has just changed wants the new name next.
-            Want::Inode => (state.lent.newest_entry.filter(|it| it.0 == ino).map(|it| it.1), 1, 1),
+            Want::Inode => {
+                (state.lent.newest_entry.filter(|it| it.dir == ino).map(|it| it.hash), 1, 1)
+            }
             Want::Data { .. } => (None, 0, 0),
         };
         let mut first = self.copy_inode(state, ino, Some(request.want()))?;

@@ -16,7 +16,7 @@ use crate::{
     },
     sharing::state::loans::{
         Want,
-        borrowed::{Loan, Phase},
+        borrowed::{FilePart, FileSize, Loan, LoanId, Phase},
     },
     txn::{PageKind, decode_page},
 };
@@ -127,13 +127,16 @@ impl LentInode {
         };
         let is_regular = inode.file_type() == Some(FileType::Regular);
         let loan = Loan {
-            id: (lender, self.loan),
+            id: LoanId { lender, number: self.loan },
             until,
             phase: Phase::Active,
             inode,
-            file: is_regular.then_some((self.size, self.unallocated_pages.min(MAX_SIZE / PAGE))),
+            size: is_regular.then_some(FileSize {
+                bytes: self.size,
+                unallocated_pages: self.unallocated_pages.min(MAX_SIZE / PAGE),
+            }),
             pages: self.pages.into_iter().map(decode).collect::<Option<BTreeMap<_, _>>>()?,
-            data: (self.data_offset, self.data),
+            data: FilePart { offset: self.data_offset, bytes: self.data },
         };
         Some((ino, loan))
     }

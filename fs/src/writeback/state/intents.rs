@@ -22,14 +22,21 @@ struct AdvanceRange {
     is_used: bool,
 }
 
+/// The start of a part of an extent.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct PartStart {
+    extent: Extent,
+    address: u64,
+}
+
 /// Invariant: the list on the disk covers all data that this mount has written to, or has left in,
 /// an unsettled extent.
 #[derive(Default)]
 pub(crate) struct WriteIntents {
     /// The extents whose reservation has ended, each with the sequence number of that change.
     unreserved: BTreeMap<Extent, u64>,
-    /// The end of each part of an unsettled extent that may hold data, by its extent and start.
-    parts: BTreeMap<(Extent, u64), u64>,
+    /// The end of each part of an unsettled extent that may hold data.
+    parts: BTreeMap<PartStart, u64>,
     /// The extents that reclaim is about to detach.
     truncated: Vec<Extent>,
     /// By bitmap address.
@@ -51,7 +58,7 @@ impl WriteIntents {
     pub(crate) fn settle(&mut self, allocator: &Allocator, checkpointed: u64) {
         if std::mem::replace(&mut self.checkpointed, checkpointed) != checkpointed {
             self.unreserved.retain(|_, change| *change > checkpointed);
-            self.parts.retain(|(extent, _), _| is_unsettled(&self.unreserved, allocator, *extent));
+            self.parts.retain(|part, _| is_unsettled(&self.unreserved, allocator, part.extent));
         }
     }
 
@@ -79,7 +86,7 @@ impl WriteIntents {
     }
 
     fn add_part(&mut self, extent: Extent, part: &Range<u64>) {
-        let end = self.parts.entry((extent, part.start)).or_default();
+        let end = self.parts.entry(PartStart { extent, address: part.start }).or_default();
         *end = part.end.max(*end);
     }
 
@@ -111,7 +118,7 @@ impl WriteIntents {
     /// Returns the list to write, unless the disk has it. A list that only drops ranges is returned
     /// only with `may_shrink`. One write may be in progress at a time.
     pub(crate) fn begin_write(&mut self, may_shrink: bool) -> Option<Vec<Range<u64>>> {
-        let parts = self.parts.iter().map(|((_, start), end)| *start..*end);
+        let parts = self.parts.iter().map(|(start, end)| start.address..*end);
         let advance_ranges =
             self.advance_ranges.values().map(|advance_range| advance_range.range.clone());
         let mut list: Vec<Range<u64>> = parts

@@ -32,6 +32,13 @@ const KERNEL_BACKLOGS: u64 = 10;
 /// slowest supported link sends it in about a minute.
 const INITIAL_KERNEL_LIMIT: u64 = 32 << 20;
 
+/// A temporary fall of the dirty limit before a snapshot.
+#[derive(Clone, Copy)]
+struct Shrinking {
+    until: Time,
+    limit_before: u64,
+}
+
 /// The dirty limit of a mount, and the writers that wait for it. Sizes are bytes of cache memory.
 pub(crate) struct Throttle {
     /// The estimate of what the disk writes in [`TARGET_BACKLOG`].
@@ -46,9 +53,8 @@ pub(crate) struct Throttle {
     /// Flushed by running jobs. The pages stay dirty until their job ends.
     flushed_in_jobs: u64,
     flushed_total: u64,
-    /// While set, the limit falls to [`MIN_LIMIT`]. Has the time at which that ends, and the limit
-    /// before.
-    shrinking: Option<(Time, u64)>,
+    /// While set, the limit falls to [`MIN_LIMIT`].
+    shrinking: Option<Shrinking>,
     last_progress: Option<Time>,
     has_waiters: bool,
     /// Counts the times that all waiting writers were admitted.
@@ -170,12 +176,13 @@ impl Throttle {
     /// Lets the limit fall with each flush before `until`, so that little is left to write when a
     /// snapshot stops the writers.
     pub(crate) fn start_shrinking(&mut self, until: Time) {
-        self.shrinking = Some((until, self.shrinking.map_or(self.limit, |(_, limit)| limit)));
+        let limit_before = self.shrinking.map_or(self.limit, |it| it.limit_before);
+        self.shrinking = Some(Shrinking { until, limit_before });
     }
 
     pub(crate) fn stop_shrinking(&mut self) {
-        if let Some((_, limit)) = self.shrinking.take() {
-            self.limit = limit.max(self.target);
+        if let Some(shrinking) = self.shrinking.take() {
+            self.limit = shrinking.limit_before.max(self.target);
         }
     }
 
@@ -208,7 +215,7 @@ impl Throttle {
 
     /// A job has flushed `bytes` more of the `dirty` bytes.
     pub(crate) fn record_flush(&mut self, bytes: u64, dirty: u64, now: Time) {
-        if self.shrinking.is_some_and(|(until, _)| now >= until) {
+        if self.shrinking.is_some_and(|it| now >= it.until) {
             self.stop_shrinking();
         }
         let lowered = self.limit.min(self.backlog(dirty)).saturating_sub(bytes / 2);

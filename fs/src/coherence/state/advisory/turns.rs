@@ -51,8 +51,14 @@ struct Use {
     ino: InodeNo,
     by: LockOwner,
     granted: Time,
-    /// The first and the latest unlock of the whole file.
-    unlocked: Option<(Time, Time)>,
+    unlocked: Option<Unlocks>,
+}
+
+/// The first and the last time at which an owner has unlocked the whole file since its grant.
+#[derive(Clone, Copy)]
+struct Unlocks {
+    first: Time,
+    last: Time,
 }
 
 /// The turns of a mount's lock owners.
@@ -79,7 +85,8 @@ impl Turns {
             && request.stretch == ByteRange::WHOLE
             && let Some(used) = self.uses.iter_mut().find(|it| (it.ino, it.by) == key)
         {
-            used.unlocked = Some((used.unlocked.map_or(now, |(first, _)| first), now));
+            used.unlocked =
+                Some(Unlocks { first: used.unlocked.map_or(now, |it| it.first), last: now });
         }
     }
 
@@ -96,7 +103,7 @@ impl Turns {
         now: Time,
     ) -> bool {
         let is_relock = |used: Use| {
-            used.unlocked.is_some_and(|(first, last)| {
+            used.unlocked.is_some_and(|Unlocks { first, last }| {
                 let pause = (first.since(used.granted) / COST_FACTOR).min(shortest);
                 now < last + pause.max(shortest / TIGHT_LOOP_DIVISOR)
             })
@@ -121,7 +128,7 @@ impl Turns {
     pub(crate) fn deadline(&self, ino: InodeNo, shortest: Duration) -> Option<Time> {
         let turn = self.files.get(&ino).filter(|turn| turn.phase != Phase::Ending)?;
         let Some(used) = self.last_use(ino, turn.by) else { return Some(Time::ZERO) };
-        let Some((first, last)) = used.unlocked else {
+        let Some(Unlocks { first, last }) = used.unlocked else {
             return Some(used.granted + MAX_COST.max(shortest));
         };
         let end = first + turn_length(first.since(used.granted), shortest);

@@ -42,28 +42,47 @@ pub(crate) enum Phase {
     Ending(Option<GateId>),
 }
 
+/// The replies of a lender belong together while they have the same ID.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct LoanId {
+    pub lender: SessionId,
+    pub number: u64,
+}
+
+/// The size of a regular file, with the changes that write-back has yet to put into its inode.
+#[derive(Clone, Copy)]
+pub(crate) struct FileSize {
+    pub bytes: u64,
+    /// The dirty pages that have no place on the disk yet.
+    pub unallocated_pages: u64,
+}
+
+/// Consecutive bytes of a file.
+pub(crate) struct FilePart {
+    pub offset: u64,
+    pub bytes: Bytes,
+}
+
 /// A copy of an inode in the lender's memory.
 pub(crate) struct Loan {
-    /// The lender, and its ID of the loan.
-    pub id: (SessionId, u64),
+    pub id: LoanId,
     pub until: Time,
     pub phase: Phase,
     pub inode: InodeBlock,
-    /// The size and the number of unallocated pages of a regular file.
-    pub file: Option<(u64, u64)>,
+    /// Set for a regular file.
+    pub size: Option<FileSize>,
     pub pages: BTreeMap<Offset, Content>,
-    /// A part of the file, with its offset.
-    pub data: (u64, Bytes),
+    pub data: FilePart,
 }
 
 impl Loan {
     /// Up to `length` bytes from `offset`, if the loan has all of them that exist.
     pub(crate) fn read(&self, offset: u64, length: u64) -> Option<Bytes> {
-        let end = offset.saturating_add(length).min(self.file?.0);
+        let end = offset.saturating_add(length).min(self.size?.bytes);
         if offset >= end {
             return Some(Bytes::new());
         }
-        let (start, bytes) = &self.data;
+        let FilePart { offset: start, bytes } = &self.data;
         let from = offset.checked_sub(*start)?;
         let to = end - start;
         (to <= bytes.len() as u64).then(|| bytes.slice(from as usize..to as usize))
@@ -73,6 +92,23 @@ impl Loan {
 /// Identifies a request in flight.
 pub(crate) type RequestId = u64;
 
+/// The requests in a row without a pause, a recall or a revocation.
+///
+/// Invariant: `requests <= MAX_REQUESTS`.
+#[derive(Default)]
+struct Streak {
+    requests: u32,
+    /// When the latest request was wanted, even if the streak was too long to send it.
+    last_wanted: Time,
+}
+
+/// The latest loan of a directory from one lender, whose names may be uncommitted.
+struct UncommittedLoan {
+    sequence: u64,
+    /// The ticks since the loan began.
+    ticks: u32,
+}
+
 #[derive(Default)]
 pub(crate) struct Borrowed {
     loans: BTreeMap<InodeNo, Loan>,
@@ -80,11 +116,9 @@ pub(crate) struct Borrowed {
     requests: BTreeMap<RequestId, BTreeSet<InodeNo>>,
     /// Numbers the requests and the loans of directories.
     sequence: u64,
-    /// The number of requests in a row, and when the last one was wanted.
-    streak: (u32, Time),
-    /// The mounts whose uncommitted names this mount may have used, each with the number of its
-    /// latest loan and the ticks since then.
-    uncommitted: BTreeMap<SessionId, (u64, u32)>,
+    streak: Streak,
+    /// The mounts whose uncommitted names this mount may have used.
+    uncommitted: BTreeMap<SessionId, UncommittedLoan>,
     /// The generations of the files that were opened under a loan.
     opened: BTreeMap<InodeNo, u32>,
 }
@@ -96,19 +130,25 @@ impl Borrowed {
 
     /// The inodes and lenders of the loans whose term is not over.
     pub(crate) fn valid_at(&self, now: Time) -> impl Iterator<Item = (InodeNo, SessionId)> {
-        self.loans.iter().filter(move |(_, it)| now < it.until).map(|(ino, it)| (*ino, it.id.0))
+        self.loans
+            .iter()
+            .filter(move |(_, it)| now < it.until)
+            .map(|(ino, it)| (*ino, it.id.lender))
     }
 
     /// Registers a request, unless there were too many. Also returns the number of inodes to ask
     /// for, which grows while requests follow each other without a recall.
     pub(crate) fn begin_request(&mut self, now: Time) -> Option<(RequestId, u32)> {
-        let was_idle = now.since(self.streak.1) >= IDLE_TIMEOUT;
-        self.streak = (if was_idle { 0 } else { self.streak.0 }, now);
-        if self.streak.0 >= MAX_REQUESTS || self.loans.len() >= MAX_INODES {
+        assert!(self.streak.requests <= MAX_REQUESTS, "a streak has exceeded its limit");
+        if now.since(self.streak.last_wanted) >= IDLE_TIMEOUT {
+            self.end_streak();
+        }
+        self.streak.last_wanted = now;
+        if self.streak.requests >= MAX_REQUESTS || self.loans.len() >= MAX_INODES {
             return None;
         }
-        let batch = 8_u32.saturating_pow(self.streak.0.saturating_sub(3)).min(MAX_BATCH);
-        self.streak.0 += 1;
+        let batch = 8_u32.saturating_pow(self.streak.requests.saturating_sub(3)).min(MAX_BATCH);
+        self.streak.requests += 1;
         self.sequence += 1;
         self.requests.insert(self.sequence, BTreeSet::new());
         Some((self.sequence, batch))
@@ -129,6 +169,7 @@ impl Borrowed {
     /// Stores a loan from the reply to `request`, unless a recall has overtaken the reply. Returns
     /// whether a new loan began; otherwise the contents may have been added to the current one.
     pub(crate) fn insert(&mut self, request: RequestId, ino: InodeNo, loan: Loan) -> bool {
+        assert!(request <= self.sequence, "a reply to a request that has not begun");
         let is_recalled = self.requests.get(&request).is_none_or(|since| since.contains(&ino));
         if is_recalled && !bug::is_enabled(Bug::LoanAfterRecall) {
             return false;
@@ -136,7 +177,7 @@ impl Borrowed {
         if let Some(current) = self.loans.get_mut(&ino) {
             if current.id == loan.id && current.phase == Phase::Active {
                 current.pages.extend(loan.pages);
-                if !loan.data.1.is_empty() {
+                if !loan.data.bytes.is_empty() {
                     current.data = loan.data;
                 }
             }
@@ -144,7 +185,8 @@ impl Borrowed {
         }
         if loan.inode.file_type() == Some(FileType::Directory) {
             self.sequence += 1;
-            self.uncommitted.insert(loan.id.0, (self.sequence, 0));
+            self.uncommitted
+                .insert(loan.id.lender, UncommittedLoan { sequence: self.sequence, ticks: 0 });
         }
         self.loans.insert(ino, loan);
         true
@@ -160,12 +202,16 @@ impl Borrowed {
     /// Cancels the replies in flight, and returns the inodes that `lender` has lent.
     pub(crate) fn on_lender_ended(&mut self, lender: SessionId) -> Vec<InodeNo> {
         self.requests.clear();
-        self.loans.iter().filter(|(_, loan)| loan.id.0 == lender).map(|(ino, _)| *ino).collect()
+        self.loans
+            .iter()
+            .filter(|(_, loan)| loan.id.lender == lender)
+            .map(|(ino, _)| *ino)
+            .collect()
     }
 
     /// Allows requests again, because another mount is still changing what this one uses.
     pub(crate) const fn end_streak(&mut self) {
-        self.streak.0 = 0;
+        self.streak.requests = 0;
     }
 
     pub(crate) fn begin_end(&mut self, ino: InodeNo, gate: Option<GateId>) {
@@ -181,20 +227,20 @@ impl Borrowed {
     /// The lenders that must commit before a sync returns, each with a number for
     /// [`Self::on_committed`].
     pub(crate) fn uncommitted_lenders(&self) -> Vec<(SessionId, u64)> {
-        self.uncommitted.iter().map(|(lender, (sequence, _))| (*lender, *sequence)).collect()
+        self.uncommitted.iter().map(|(lender, loan)| (*lender, loan.sequence)).collect()
     }
 
     /// Returns, once each, those of [`Self::uncommitted_lenders`] that have stopped lending.
     pub(crate) fn tick(&mut self) -> Vec<(SessionId, u64)> {
-        let due = self.uncommitted.iter_mut().filter_map(|(lender, (sequence, ticks))| {
-            *ticks = ticks.saturating_add(1);
-            (*ticks == COMMIT_DELAY_TICKS).then_some((*lender, *sequence))
+        let due = self.uncommitted.iter_mut().filter_map(|(lender, loan)| {
+            loan.ticks = loan.ticks.saturating_add(1);
+            (loan.ticks == COMMIT_DELAY_TICKS).then_some((*lender, loan.sequence))
         });
         due.collect()
     }
 
     pub(crate) fn on_committed(&mut self, lender: SessionId, sequence: u64) {
-        if self.uncommitted.get(&lender).is_some_and(|(latest, _)| *latest == sequence) {
+        if self.uncommitted.get(&lender).is_some_and(|latest| latest.sequence == sequence) {
             self.uncommitted.remove(&lender);
         }
     }
@@ -230,13 +276,13 @@ mod tests {
 
     fn loan() -> Loan {
         Loan {
-            id: (SessionId(1), 1),
+            id: LoanId { lender: SessionId(1), number: 1 },
             until: Time::ZERO,
             phase: Phase::Active,
             inode: Inode::freed(Version::ZERO, 0).into(),
-            file: Some((10, 0)),
+            size: Some(FileSize { bytes: 10, unallocated_pages: 0 }),
             pages: BTreeMap::new(),
-            data: (4, Bytes::from_static(b"456789")),
+            data: FilePart { offset: 4, bytes: Bytes::from_static(b"456789") },
         }
     }
 
@@ -301,8 +347,8 @@ mod tests {
             borrowed.insert(request, FILE, lent(id, "same loan"));
             borrowed.insert(request, FILE, lent(id + (1 << 32), "other loan"));
             let loan = borrowed.get(FILE).unwrap();
-            assert_eq!(loan.id.1, id);
-            assert_eq!(loan.data.1, "same loan");
+            assert_eq!(loan.id.number, id);
+            assert_eq!(loan.data.bytes, "same loan");
         }
     }
 }

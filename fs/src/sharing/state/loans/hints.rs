@@ -20,23 +20,27 @@ pub(crate) enum Hint {
     InUse,
 }
 
-/// Each hint has the time at which it expires.
+struct TimedHint {
+    hint: Hint,
+    until: Time,
+}
+
 #[derive(Default)]
-pub(crate) struct Hints(BTreeMap<InodeNo, (Hint, Time)>);
+pub(crate) struct Hints(BTreeMap<InodeNo, TimedHint>);
 
 impl Hints {
     pub(crate) fn get(&self, ino: InodeNo, now: Time) -> Option<Hint> {
-        self.0.get(&ino).filter(|(_, until)| now < *until).map(|(hint, _)| *hint)
+        self.0.get(&ino).filter(|it| now < it.until).map(|it| it.hint)
     }
 
     pub(crate) fn set(&mut self, ino: InodeNo, hint: Hint, now: Time) {
         if self.get(ino, now) != Some(Hint::InUse) {
             let lifetime = if hint == Hint::InUse { IN_USE_TIME } else { HANDOVER_TIME };
-            self.0.insert(ino, (hint, now + lifetime));
+            self.0.insert(ino, TimedHint { hint, until: now + lifetime });
         }
     }
 
     pub(crate) fn tick(&mut self, now: Time) {
-        self.0.retain(|_, (_, until)| now < *until);
+        self.0.retain(|_, it| now < it.until);
     }
 }

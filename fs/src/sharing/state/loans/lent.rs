@@ -22,6 +22,20 @@ struct Loan {
     is_recalled: bool,
 }
 
+/// The first loan of an inode since its last change.
+struct FirstLoan {
+    /// The inode's change time.
+    changed: Timestamp,
+    lent: Time,
+}
+
+/// An entry that this mount has added to a directory.
+#[derive(Clone, Copy)]
+pub(crate) struct NewEntry {
+    pub dir: InodeNo,
+    pub hash: NameHash,
+}
+
 /// The inodes to recall from one borrower.
 #[derive(Default)]
 pub(crate) struct Recall {
@@ -40,10 +54,9 @@ pub(crate) struct Lent {
     /// The number of borrowers of each inode that have not answered a recall in time. Each may have
     /// the file open, and counts as one handle on this mount.
     unanswered: BTreeMap<InodeNo, u32>,
-    /// For each inode: its change time, and when it was first lent with that time.
-    history: BTreeMap<InodeNo, (Timestamp, Time)>,
-    /// The directory and the hash of the name that was added last, which a borrower may want.
-    pub newest_entry: Option<(InodeNo, NameHash)>,
+    history: BTreeMap<InodeNo, FirstLoan>,
+    /// The entry that was added last, which a borrower may want.
+    pub newest_entry: Option<NewEntry>,
 }
 
 impl Lent {
@@ -86,17 +99,18 @@ impl Lent {
         if self.is_being_recalled(ino) {
             return None;
         }
-        let first = self.history.entry(ino).or_insert((changed, now));
-        if first.0 != changed {
-            *first = (changed, now);
+        let first = self.history.entry(ino).or_insert(FirstLoan { changed, lent: now });
+        if first.changed != changed {
+            *first = FirstLoan { changed, lent: now };
         }
-        if now.since(first.1) >= MAX_UNCHANGED_TIME {
+        if now.since(first.lent) >= MAX_UNCHANGED_TIME {
             return None;
         }
         self.last_id += 1;
         let id = self.last_id;
         let new = || Loan { id, borrowers: BTreeMap::new(), is_recalled: false };
         let loan = self.loans.entry(ino).or_insert_with(new);
+        assert!(!loan.is_recalled, "a recalled loan gets another borrower");
         loan.borrowers.insert(to, now + RECALL_TIMEOUT);
         Some(loan.id)
     }
@@ -129,7 +143,7 @@ impl Lent {
 
     /// Returns the inodes whose loans have all run out, and prunes the history.
     pub(crate) fn tick(&mut self, now: Time) -> Vec<InodeNo> {
-        self.history.retain(|_, (_, since)| now.since(*since) < HISTORY_LIFETIME);
+        self.history.retain(|_, first| now.since(first.lent) < HISTORY_LIFETIME);
         let has_run_out = |loan: &Loan| loan.borrowers.values().all(|deadline| *deadline <= now);
         self.loans.iter().filter(|(_, loan)| has_run_out(loan)).map(|(ino, _)| *ino).collect()
     }
