@@ -2,7 +2,7 @@
 
 use super::machines::Machines;
 use crate::{
-    events::{PRELUDE, start_receivers},
+    events::{HELPERS, start_receivers},
     shell::sh,
 };
 
@@ -18,7 +18,7 @@ fn problem_is_sent_once_and_a_lost_majority_by_the_rest() {
         cluster.start(name);
     }
     cluster.join("client", 4, &cluster.token("a", "mount", 1));
-    let check = |cluster: &Machines, script: &str| sh(cluster, &format!("{PRELUDE}{script}"));
+    let check = |cluster: &Machines, script: &str| sh(cluster, &format!("{HELPERS}{script}"));
     let history = check(
         &cluster,
         r#"$P health a --wait --timeout ${DEADLINE}s | grep -x 'margin: all data has at least 3 copies; 1 machine may fail'
