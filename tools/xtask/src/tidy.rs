@@ -7,6 +7,7 @@ mod dependencies;
 mod determinism;
 mod elapsed_time;
 mod job_dependencies;
+mod paired_lets;
 mod procfs;
 mod tokens;
 
@@ -40,6 +41,7 @@ pub(crate) fn check(root: &Path) -> Result<()> {
             _ => {}
         }
     }
+    findings.extend(paired_lets::check(root, &sources)?);
     for member in &members {
         findings.extend(cycles::check(member, &sources)?);
         findings.extend(bug_tests::check(member, &sources)?);
@@ -52,16 +54,18 @@ pub(crate) fn check(root: &Path) -> Result<()> {
 
 /// The tracked files, and the untracked ones that are not ignored.
 fn list_files(root: &Path) -> Result<Vec<PathBuf>> {
-    let output = Command::new("git")
-        .args(["ls-files", "--cached", "--others", "--exclude-standard"])
-        .current_dir(root)
-        .output()
-        .context("list the files with git")?;
-    if !output.status.success() {
-        bail!("git ls-files failed: {}", String::from_utf8_lossy(&output.stderr));
-    }
-    let list = String::from_utf8(output.stdout).context("file names are UTF-8")?;
+    let list = git(root, &["ls-files", "--cached", "--others", "--exclude-standard"])?;
     Ok(list.lines().map(PathBuf::from).filter(|file| root.join(file).is_file()).collect())
+}
+
+/// Runs git in `root`, and returns its output.
+fn git(root: &Path, arguments: &[&str]) -> Result<String> {
+    let output =
+        Command::new("git").args(arguments).current_dir(root).output().context("run git")?;
+    if !output.status.success() {
+        bail!("git {} failed: {}", arguments[0], String::from_utf8_lossy(&output.stderr));
+    }
+    String::from_utf8(output.stdout).context("git's output is not UTF-8")
 }
 
 fn read(path: &Path) -> Result<String> {

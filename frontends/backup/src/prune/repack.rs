@@ -116,8 +116,8 @@ impl Mover<'_> {
     /// Returns the new place of each index that has changed. All new packs are durable.
     async fn move_range(&mut self, range: IndexRange) -> Result<BTreeMap<Location, Location>> {
         self.meter.progress.begin(Step::Scan, range.len());
-        let (mut indexes, mut replaced) =
-            (range.scan(self.repository, Spares::IfNeeded), BTreeMap::new());
+        let mut indexes = range.scan(self.repository, Spares::IfNeeded);
+        let mut replaced = BTreeMap::new();
         while let Some(Scanned { chunk, location, index, is_first, .. }) =
             indexes.try_next().await?
         {

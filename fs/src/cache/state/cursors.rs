@@ -101,7 +101,8 @@ impl ReadCursors {
         let mut long_sequences = recent
             .map(|it| it.next - it.start)
             .filter(|length| *length >= MIN_LONG_SEQUENCE.max(2 * (bytes.end - bytes.start)));
-        let (last, earlier) = (long_sequences.next()?, long_sequences.next()?);
+        let last = long_sequences.next()?;
+        let earlier = long_sequences.next()?;
         Some([last.min(earlier), last.max(earlier)])
     }
 
