@@ -1,11 +1,11 @@
 //! The timeouts that a client's request can meet, with their reasons and their order.
 //!
-//! A request has one deadline, and makes *attempts* until then. When an attempt times out, the client
-//! tries again, if possible on another server. An attempt's timeout does not count the time in which its
-//! connection makes progress, so the same values suit fast and slow links
+//! A request makes *attempts* until its deadline. When an attempt times out, the client tries again, if
+//! possible on another server. A *round* has one attempt for each server. Progress on the connection extends
+//! both the timeout and the deadline, so the same values suit fast and slow links
 //! (`docs/internals/flow-control.md`).
 //!
-//! An outer wait must outlast the waits inside it. Otherwise the client repeats a request that the servers
+//! An attempt should outlast the waits inside it. Otherwise the client repeats a request that the servers
 //! are still working on. For example, a write passes these waits on its way along a chain:
 //!
 //! ```text
@@ -20,24 +20,25 @@
 use std::time::Duration;
 
 /// The default of [`ClientConfig::deadline`](crate::client::ClientConfig::deadline). It covers a block
-/// server's lease and restart, so that a crash only delays requests.
+/// server's lease and restart, so that a crash only delays requests. A mount that waits through outages
+/// has no such deadline.
 pub const DEFAULT_DEADLINE: Duration = Duration::from_secs(60);
 
-/// The longest pause between two attempts. A request continues this soon after a repair of its chain.
+/// The longest pause between two attempts. A change of the map ends the pause at once.
 pub(crate) const MAX_BACKOFF: Duration = Duration::from_millis(200);
 
 /// The timeouts of reads and listings double after each round in which no member has answered, so that a
-/// slow disk succeeds in the end. They double at most this often.
+/// slow disk succeeds in the end. They double at most this many times.
 pub(crate) const MAX_DOUBLINGS: u32 = 4;
 
 // Reads
 
-/// The time that a client's data may spend in the queues of links and servers. The client's window keeps
-/// the queues that short. With less time, the disks would idle.
+/// The time that a client's data may spend in the queues of links and servers. The client's window admits
+/// only that much data. With shorter queues, the disks would idle between two requests.
 pub(crate) const QUEUE_TIME: Duration = Duration::from_millis(200);
 
-/// The shortest wait before a hedge. A shorter wait would hedge reads that only miss the server's page
-/// cache.
+/// The shortest wait before a *hedge*, which sends a late read to a second member too. A shorter wait would
+/// hedge each read for which a healthy server needs its disk.
 pub(crate) const MIN_HEDGE_DELAY: Duration = Duration::from_millis(10);
 
 /// The wait before the hedge of a small read, until a latency has been measured. It allows for a few seeks
@@ -61,7 +62,7 @@ const _: () = {
     assert!(
         MIN_HEDGE_DELAY.as_millis() <= INITIAL_SMALL_HEDGE_DELAY.as_millis()
             && INITIAL_SMALL_HEDGE_DELAY.as_millis() <= INITIAL_LARGE_HEDGE_DELAY.as_millis(),
-        "a client that has measured nothing must not hedge sooner than any other"
+        "the initial delays must respect the minimum, and grow with the size of the read"
     );
     assert!(
         QUEUE_TIME.as_millis() < INITIAL_LARGE_HEDGE_DELAY.as_millis(),
@@ -73,7 +74,7 @@ const _: () = {
     );
     assert!(
         (READ_ATTEMPT_TIMEOUT.as_millis() << MAX_DOUBLINGS) < DEFAULT_DEADLINE.as_millis(),
-        "even the longest attempt must leave time for another member"
+        "a read with the default timeout must leave time for another member in every round"
     );
     assert!(
         BLOCK_LISTING_TIMEOUT.as_millis() < PAGE_LISTING_TIMEOUT.as_millis(),
@@ -83,8 +84,8 @@ const _: () = {
 
 // Writes
 
-/// How long a member holds a write that has overtaken its predecessor, before the head must send the write
-/// again. The wait is short, because the write occupies the window that the predecessor needs.
+/// How long a member holds a write that has overtaken an earlier write, before the head must send it
+/// again. The wait is short, because the write occupies the window that the earlier write needs.
 pub(crate) const REORDER_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// How long the next member of a chain may be silent about a forwarded write.
@@ -94,7 +95,16 @@ pub(crate) const FORWARD_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// up early would only add load. A change of the chain ends the attempt at once.
 pub(crate) const WRITE_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The timeout of one attempt to flush a server, which may have the data of many writes to sync.
+/// How long writes wait for the map to take a disk out of its chains, after other programs have filled the
+/// disk. The change of the chain then ends the client's attempt, and the write succeeds elsewhere.
+pub(crate) const EXCLUSION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The timeout of any other request from one member to another, such as the read that repairs a damaged
+/// block. A client need not wait that long, because it can read from the other member itself.
+pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The timeout of one attempt to flush a server, which may have the data of many writes to sync. Progress
+/// on the connection does not extend this timeout.
 pub(crate) const FLUSH_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 
 const _: () = {
@@ -105,6 +115,10 @@ const _: () = {
     assert!(
         FORWARD_ATTEMPT_TIMEOUT.as_millis() < WRITE_ATTEMPT_TIMEOUT.as_millis(),
         "the chain must be able to repeat a lost forward before the client repeats the write"
+    );
+    assert!(
+        EXCLUSION_TIMEOUT.as_millis() < DEFAULT_DEADLINE.as_millis(),
+        "a write must learn that a disk is full before the write counts as stalled"
     );
     assert!(
         WRITE_ATTEMPT_TIMEOUT.as_millis() < FLUSH_ATTEMPT_TIMEOUT.as_millis(),
@@ -122,32 +136,30 @@ const _: () = {
 /// use the chain, so giving up early costs little.
 pub const JOURNAL_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A recovery that lacks a journal replica says so after this time, however long its client would wait for
-/// the disk.
+/// A recovery that cannot reach enough journal replicas fails after this time, so that it can name the
+/// missing servers. Its client may have no deadline.
 pub(crate) const MAX_SEAL_TIME: Duration = Duration::from_secs(60);
 
-const _: () = {
-    assert!(
-        JOURNAL_ATTEMPT_TIMEOUT.as_millis() < WRITE_ATTEMPT_TIMEOUT.as_millis(),
-        "the replicas exist to commit sooner than a chain with a silent member"
-    );
-    assert!(
-        DEFAULT_DEADLINE.as_millis() <= MAX_SEAL_TIME.as_millis(),
-        "a recovery must wait for a restarting server as long as any other request"
-    );
-};
+const _: () = assert!(
+    DEFAULT_DEADLINE.as_millis() <= MAX_SEAL_TIME.as_millis(),
+    "a recovery must wait for a restarting server as long as any other request"
+);
 
 // The volume map
 
-/// The timeout of the first attempt to reach a coordinator. A new leader is elected within half a second,
-/// so a longer wait for a frozen coordinator would be wasted. Later rounds double the timeout.
+/// The timeout of the first attempt to reach a coordinator. It is short, so that a frozen coordinator cannot
+/// use up the time in which a block server must renew its lease. Later rounds double the timeout.
 pub(crate) const MAP_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// The least timeout of such an attempt when the deadline is near.
 pub(crate) const MIN_MAP_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// The time to fetch the map after a block server has reported a newer version. Requests wait meanwhile.
+/// The time to fetch the map after a block server has reported a newer version. Requests to the outdated
+/// chain wait meanwhile.
 pub(crate) const MAP_FETCH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The time to ask the map which servers are down, for the error of a request that has timed out.
+pub(crate) const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The length of one long poll for changes of the map. A longer poll would save few messages.
 pub(crate) const MAP_POLL_TIMEOUT: Duration = Duration::from_secs(20);
@@ -159,8 +171,7 @@ const _: () = {
         "a fetch must have time for each of three coordinators"
     );
     assert!(
-        MAP_POLL_TIMEOUT.as_millis() + MAP_FETCH_TIMEOUT.as_millis() + MAX_BACKOFF.as_millis()
-            < DEFAULT_DEADLINE.as_millis(),
+        MAP_POLL_TIMEOUT.as_millis() + MAX_BACKOFF.as_millis() < DEFAULT_DEADLINE.as_millis(),
         "a request must survive a poll of a frozen coordinator"
     );
 };

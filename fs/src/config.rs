@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::timing::{DEFAULT_COMMIT_INTERVAL, DEFAULT_OPERATION_TIMEOUT, DEFAULT_WRITE_BACK_AGE};
+use crate::timing::DEFAULT_OPERATION_TIMEOUT;
 
 /// The configuration of a mount.
 #[derive(Clone, Debug)]
@@ -30,8 +30,8 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             cache_bytes: 512 << 20,
-            log_push_after: DEFAULT_COMMIT_INTERVAL,
-            data_push_after: DEFAULT_WRITE_BACK_AGE,
+            log_push_after: Duration::from_secs(5),
+            data_push_after: Duration::from_secs(30),
             patience: DEFAULT_OPERATION_TIMEOUT,
             keep_at_most: Duration::from_secs(3600),
             lock_turn: Duration::from_millis(8),

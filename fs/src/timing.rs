@@ -2,16 +2,16 @@
 //!
 //! A sync should survive a silent block server, and should not wait until the server's lease has ended. So
 //! the journal has two routes for a commit: the chain, and a quorum of journal replicas
-//! (`docs/internals/write-path.md`). For example, a member of the chain freezes while a commit is on its
-//! way there:
+//! (`docs/internals/write-path.md`). A small sync tries the replicas first, and other commits try the chain
+//! first. For example, a member of the chain freezes during a large commit, with the default lease:
 //!
 //! ```text
-//! 0.05 s       the commit also goes to the replicas, if the budget allows    HEDGE_DELAY
-//! 0.1 s        the chain has stalled, so the second route is free            STALL_TIMEOUT
-//! until 10 s   no checkpoint can finish, and syncs slow down as the          PACING_HORIZON
-//!              journal fills
+//! 0.05 s       the commit also goes to the replicas, if the budget for        HEDGE_DELAY
+//!              optional traffic allows that
+//! from 0.1 s   otherwise the commit goes there once the chain has stalled     STALL_TIMEOUT
+//! until 10 s   no checkpoint can finish, so the journal fills, and the mount  PACING_HORIZON
+//!              delays each sync a little
 //! 10 s         the server's lease ends, and the chain goes on without it
-//! 60 s         a call that is still waiting fails                            DEFAULT_OPERATION_TIMEOUT
 //! ```
 //!
 //! The timeouts of single requests are in `blockstore/src/timing.rs`.
@@ -30,24 +30,25 @@ pub(crate) const HEDGE_DELAY: Duration = Duration::from_millis(50);
 /// this time, so that a slow link does not look stalled.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// The pause before a failed request is repeated. The block client has retried already, so an immediate
-/// attempt would fail too.
+/// The pause before a step is repeated that has failed, or that must wait for a lease or for space. An
+/// immediate attempt would meet the same state.
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Paced syncs would take this long to fill the rest of the journal. So they continue while a dead server
-/// delays the checkpoint.
+/// While a checkpoint is overdue, the mount *paces* syncs: it delays them so that they would take this long
+/// to fill the rest of the journal. Without pacing, a dead server would soon stop all syncs.
 pub(crate) const PACING_HORIZON: Duration = Duration::from_secs(12);
 
 /// The longest delay of one paced sync. Without this limit, a large sync would wait for most of the horizon.
 pub(crate) const MAX_PACING_DELAY: Duration = Duration::from_millis(500);
 
-/// The default of [`Config::patience`](crate::Config::patience).
+/// The default of [`Config::patience`](crate::Config::patience), after which a waiting call fails. A mount
+/// that waits through outages uses its limit for outages instead.
 pub(crate) const DEFAULT_OPERATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 const _: () = {
     assert!(
         HEDGE_DELAY.as_millis() < STALL_TIMEOUT.as_millis(),
-        "the budget pays for a second route so that the commit need not wait for a stall"
+        "a commit that may use both routes must not have to wait for a stall"
     );
     assert!(
         HEDGE_DELAY.as_millis() < JOURNAL_ATTEMPT_TIMEOUT.as_millis(),
@@ -70,30 +71,15 @@ const _: () = {
     );
 };
 
-// Changes that no program syncs
-
-/// The default of [`Config::log_push_after`](crate::Config::log_push_after). A commit is one small write,
-/// so it can be frequent.
-pub(crate) const DEFAULT_COMMIT_INTERVAL: Duration = Duration::from_secs(5);
-
-/// The default of [`Config::data_push_after`](crate::Config::data_push_after). A temporary file that is
-/// deleted within this time need not be written at all.
-pub(crate) const DEFAULT_WRITE_BACK_AGE: Duration = Duration::from_secs(30);
-
-const _: () = assert!(
-    DEFAULT_COMMIT_INTERVAL.as_millis() < DEFAULT_WRITE_BACK_AGE.as_millis(),
-    "a checkpoint can write only what has been committed"
-);
-
 // A recovery
 
-/// A recovery does not wait for a chain that answers no read within this time. The chain may be down, and
-/// other mounts are waiting for the dead session's locks.
+/// A recovery discards free extents only if all their chains answer within this time. Otherwise it leaves
+/// that work for later, because other mounts are waiting for the dead session's locks.
 pub(crate) const CHAIN_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 const _: () = assert!(
     2 * READ_ATTEMPT_TIMEOUT.as_millis() < CHAIN_PROBE_TIMEOUT.as_millis(),
-    "a chain with two silent members must still be able to answer"
+    "a probe must have time to try the third member of a chain"
 );
 
 #[cfg(test)]

@@ -2,17 +2,17 @@
 //!
 //! The caller sets the deadline of each call. The timeouts here belong to the connection below the
 //! call: they decide when a connection is given up, so that a retry gets a new connection. For
-//! example, the path to a block server starts to drop all packets while a read is in flight:
+//! example, the path to a block server starts to drop all packets during a series of reads:
 //!
 //! ```text
-//! 0.5 s         the client starts to probe other routes       SUSPECT_AFTER
-//! up to 4.5 s   a route that works replaces the path          + PROBE_TIMEOUT
-//! 5 to 10 s     if no route works, the client sends a ping    KEEPALIVE_INTERVAL
-//! 10 to 15 s    the client closes the connection              MIN_SILENCE
+//! 0.5 s        the client starts to probe other routes, if it uses TLS    SUSPECT_AFTER
+//! 5 to 10 s    if no other route works, the client sends a ping           KEEPALIVE_INTERVAL
+//! 10 to 15 s   the client closes the connection                           MIN_SILENCE
 //! ```
 //!
-//! The assertions state which values depend on each other. Intervals that affect no call, such as
-//! those of warnings, stand beside their code.
+//! Another route is called a *detour*, and may lead through a *relay*, which is a third machine
+//! (`docs/internals/tls.md#detours`). The values that tune the choice among routes are in
+//! `tls/detour.rs`.
 
 use std::time::Duration;
 
@@ -22,8 +22,8 @@ use std::time::Duration;
 /// later retransmissions would.
 pub(crate) const SOCKET_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The time in which a relay must learn a client's target, and connect to the target. That is another
-/// TCP handshake.
+/// The time in which a relay must learn a client's target, and connect to the target. Most of
+/// that time is for TCP's handshake with the target.
 pub(crate) const RELAY_CONNECT_TIMEOUT: Duration = SOCKET_TIMEOUT;
 
 /// The time for a whole handshake, with TLS and the greeting. A server closes the connection after
@@ -34,8 +34,8 @@ pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// of connections could evict a client whose handshake has arrived but is still unread.
 pub(crate) const MIN_PENDING_AGE: Duration = Duration::from_millis(250);
 
-/// How long the result of a gRPC handshake is kept for the next call. That call must get neither an
-/// old error, nor a connection that the server has closed.
+/// A handshake can outlast the gRPC call that began it. Its connection or its error is then kept this
+/// long for the next call. A later call would get an outdated error or a closed connection.
 pub(crate) const HANDSHAKE_RESULT_LIFETIME: Duration = Duration::from_secs(5);
 
 /// The longest pause after a failed handshake, which has cost both sides processor time.
@@ -57,7 +57,7 @@ const _: () = {
     );
     assert!(
         HANDSHAKE_RESULT_LIFETIME.as_millis() < HANDSHAKE_TIMEOUT.as_millis(),
-        "the server closes a connection that has carried no call by then"
+        "the server closes a connection that has carried no call within its handshake timeout"
     );
     assert!(
         MAX_PAUSE_IF_ABSENT.as_millis() <= MAX_PAUSE_AFTER_HANDSHAKE.as_millis(),
@@ -71,15 +71,16 @@ const _: () = {
 /// without progress it sends a ping, and after a second interval it closes the connection.
 pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The shortest silence after which a client takes a block server for dead.
+/// The shortest time between a block server's last byte and the client's close of the connection. That
+/// time may include idle time, so the first call after a pause can fail after one interval.
 const MIN_SILENCE: Duration = KEEPALIVE_INTERVAL.saturating_mul(2);
 
-/// A block server disconnects a client whose request has not advanced between two checks at this
-/// interval. The request holds memory that other clients may be waiting for.
+/// A block server disconnects a client that sends less than 16 KiB of a payload within this time. The
+/// request holds memory that other clients may be waiting for.
 pub(crate) const PAYLOAD_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// A block server disconnects a client that has read no reply between two checks at this interval.
-/// Unread replies hold shared memory too.
+/// A block server disconnects a client that has read nothing between two checks at this interval,
+/// although replies are waiting. Unread replies hold shared memory too.
 pub(crate) const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Both sides of a silent gRPC connection send pings at this interval. A long poll sends nothing
@@ -96,11 +97,11 @@ pub(crate) const GRPC_SERVER_PING_TIMEOUT: Duration = Duration::from_secs(20);
 const _: () = {
     assert!(
         PAYLOAD_TIMEOUT.as_millis() < MIN_SILENCE.as_millis(),
-        "a payload that never comes must not make other clients take the server for dead"
+        "a payload that never comes must not block busy clients until they give up"
     );
     assert!(
         2 * STALL_CHECK_INTERVAL.as_millis() <= MIN_SILENCE.as_millis(),
-        "the server needs two checks, and other clients must not give up before the second"
+        "the server needs two checks, and busy clients must not give up before the second"
     );
     assert!(
         GRPC_CLIENT_PING_TIMEOUT.as_millis() < GRPC_SERVER_PING_TIMEOUT.as_millis(),
@@ -118,8 +119,8 @@ pub(crate) const SUSPECT_AFTER: Duration = Duration::from_millis(500);
 /// one probe.
 pub(crate) const HEAD_START: Duration = Duration::from_millis(250);
 
-/// The head start while a detour is in use. The direct link is idle then, so it seems faster than it
-/// was.
+/// The head start while a detour is in use. The direct link carries no load then, so its probe is
+/// faster than a call would be.
 pub(crate) const RETURN_HEAD_START: Duration = Duration::from_millis(25);
 
 /// How long a client waits for the first probe to pass. If no probe does, the server itself is slow or
@@ -133,7 +134,7 @@ pub(crate) const PROBE_ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 const _: () = {
     assert!(
         RETURN_HEAD_START.as_millis() < HEAD_START.as_millis(),
-        "an idle direct link must not get the advantage of a link in use"
+        "the probe of an idle link is too fast already, and needs less of a head start"
     );
     assert!(
         HEAD_START.as_millis() + SOCKET_TIMEOUT.as_millis() < PROBE_TIMEOUT.as_millis(),
@@ -141,7 +142,7 @@ const _: () = {
     );
     assert!(
         SUSPECT_AFTER.as_millis() + PROBE_TIMEOUT.as_millis() < MIN_SILENCE.as_millis(),
-        "a detour must be found before the client takes the server for dead"
+        "a comparison in which no probe passes must end before the client closes the connection"
     );
     assert!(
         PROBE_TIMEOUT.as_millis() < PROBE_ANSWER_TIMEOUT.as_millis(),

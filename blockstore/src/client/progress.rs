@@ -1,6 +1,6 @@
 //! Sizes requests by the progress of earlier ones, and fails those whose chain makes none.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use world::{Time, internal::Budget};
 
@@ -10,7 +10,10 @@ use super::{
     split_range,
     window::{Admission, Window},
 };
-use crate::{disk::Offset, error::Error, flow::Direction, ids::ServerId, map::ServerState};
+use crate::{
+    disk::Offset, error::Error, flow::Direction, ids::ServerId, map::ServerState,
+    timing::DIAGNOSIS_TIMEOUT,
+};
 
 impl ClientCore {
     pub(super) fn deadline(&self) -> Time {
@@ -22,7 +25,7 @@ impl ClientCore {
     pub(super) async fn stalled(&self, state: &GroupState) -> Error {
         let blocked_by = state.tracker.lock().blocked_by;
         let chain = self.chain(state);
-        let deadline = self.world.clock.now() + Duration::from_secs(1);
+        let deadline = self.world.clock.now() + DIAGNOSIS_TIMEOUT;
         let servers = match self.map.servers(deadline).await {
             Ok(servers) => servers,
             Err(_) if blocked_by.is_none() => return Error::Unreachable,

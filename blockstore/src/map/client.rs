@@ -32,7 +32,7 @@ use crate::{
 };
 
 /// Limit on how often the timeout of an attempt doubles.
-const MAX_DOUBLINGS: usize = 3;
+const MAX_MAP_DOUBLINGS: usize = 3;
 
 /// How soon a reply is expected.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -88,7 +88,7 @@ impl MapClient {
             return left;
         }
         // Applies to a single coordinator too, because a reply may be lost.
-        let timeout = MAP_ATTEMPT_TIMEOUT * (1 << rounds.min(MAX_DOUBLINGS));
+        let timeout = MAP_ATTEMPT_TIMEOUT * (1 << rounds.min(MAX_MAP_DOUBLINGS));
         timeout.min(left / 4).max(MIN_MAP_ATTEMPT_TIMEOUT).min(left)
     }
 

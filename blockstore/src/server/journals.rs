@@ -16,10 +16,7 @@ use world::{Time, World};
 
 use self::{segments::Segments, table::Table};
 use super::{
-    context::Context,
-    fences::FenceState,
-    peers::{PEER_TIMEOUT, Peers},
-    space::SpaceAdmission,
+    context::Context, fences::FenceState, peers::Peers, space::SpaceAdmission,
     sync_latency::SyncLatency,
 };
 use crate::{
@@ -33,6 +30,7 @@ use crate::{
         request::{ServerReply, ServerRequest},
     },
     store::{Store, StoreError},
+    timing::PEER_TIMEOUT,
 };
 
 /// The size at which the next segment file is started.

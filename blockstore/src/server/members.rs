@@ -7,12 +7,7 @@ use std::{sync::Arc, time::Duration};
 use futures_util::future::join_all;
 use world::Time;
 
-use super::{
-    context::Context,
-    local_member::LocalMember,
-    peers::{PEER_TIMEOUT, Peers},
-    replica::ChainReplica,
-};
+use super::{context::Context, local_member::LocalMember, peers::Peers, replica::ChainReplica};
 use crate::{
     chain::reconcile::Transfer,
     ids::{BlockVersion, ChainVersion},
@@ -21,6 +16,7 @@ use crate::{
         message::{BlockContent, Refusal},
         request::{MemberRequest, ServerReply, ServerRequest},
     },
+    timing::PEER_TIMEOUT,
 };
 
 /// Timeout of the check that a member is reachable.

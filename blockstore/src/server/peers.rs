@@ -1,6 +1,6 @@
 //! Connections to the other block servers.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
 use world::{Address, Time};
@@ -15,9 +15,6 @@ use crate::{
         request::{ServerReply, ServerRequest},
     },
 };
-
-/// Timeout of a request to another member.
-pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A peer's address, and the handle dialled for that address.
 type Peer = (Address, Arc<dyn Service>);

@@ -1,11 +1,8 @@
 //! Admission of writes by the free space of the server's disk and the memory of its store.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
-    },
-    time::Duration,
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
 };
 
 use parking_lot::Mutex;
@@ -16,6 +13,7 @@ use crate::{
     disk::{BLOCK, CHUNK, Space},
     protocol::message::Refusal,
     store::{HashRange, Usage},
+    timing::EXCLUSION_TIMEOUT,
 };
 
 /// The reserve divided by this value is kept for the server's index and for forwarded writes.
@@ -25,8 +23,6 @@ pub(super) const BALLAST_DIVISOR: u64 = 4;
 /// The server's index and journals, and the local file system's own reserve, take less than the
 /// reserve plus this fraction of the disk.
 const OVERHEAD_DIVISOR: u64 = 10;
-/// How long writes wait for the map to take a filled disk out of its chains.
-const EXCLUSION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Decides from the last sample of the disk's free space which writes are admitted.
 pub(super) struct SpaceAdmission {

@@ -15,7 +15,7 @@ use crate::{
         link::Member,
         request::{ServerReply, ServerRequest},
     },
-    server::peers::PEER_TIMEOUT,
+    timing::PEER_TIMEOUT,
 };
 
 /// The pause between two rounds. A journal is examined once it has not grown for a whole round.
