@@ -9,8 +9,9 @@
 //! lock service      this mount                         kernel
 //!      |-- revoke ------>|-- drop pages and attributes -->|  forgets the size 100, and the page
 //!      |<- release ------|                                |
-//!      |                 |<------------- GETATTR, READ ---|  the program reads again
-//!      |<- acquire ------|-- size 150, 150 bytes -------->|
+//!      |   the other mount gets the lock, and appends     |
+//!      |<- acquire ------|<------------- GETATTR, READ ---|  the program reads again
+//!      |-- grant ------->|-- size 150, 150 bytes -------->|
 //! ```
 //!
 //! This is hard for three reasons. The kernel locks pages and directories while it waits for the
@@ -29,8 +30,8 @@
 //! | [`inodes`] | What the kernel may have cached of each inode: size, pages and owner |
 //! | [`names`] | The names that it may have cached |
 //! | [`listings`] | Which parts of a listing carry attributes |
-//! | [`lifetimes`] | Ending the lifetimes that outlast the lease |
-//! | [`stale_retries`] | Letting the kernel's one retry after `ESTALE` succeed |
+//! | [`lifetimes`] | Expiring names and attributes that the kernel may cache beyond the lease |
+//! | [`stale_retries`] | Making a call succeed when the kernel repeats it after `ESTALE` |
 //! | [`pages`] | The six rules for sizes and pages |
 //! | [`rights`] | Checking again what the kernel has allowed by old attributes |
 //! | [`replies`] | The lifetimes in each reply, the removal of changed names, and the daemon's own calls |
