@@ -15,7 +15,7 @@ use monitor::{
 };
 use nodes::internal::EventRing;
 use world::{
-    World,
+    Time, World,
     internal::{Backoff, background::Owned},
 };
 
@@ -81,6 +81,13 @@ async fn follow_settings(world: World, client: Client, dir: PathBuf, sender: Sen
 fn outage_in(observation: &Observation) -> Option<Problem> {
     let is_outage = |it: &Problem| it.code == "no_majority" || observation.contents.is_err();
     observation.health().problems.into_iter().next().filter(is_outage)
+}
+
+/// Whether a look at the cluster may report its outage. `first_seen` is the start of the first look that found
+/// the outage. That look never reports, because it may have counted the coordinators before they failed.
+/// It would then take a lost majority for an election.
+fn is_due(first_seen: Time, began: Time, now: Time, outage_after: Duration) -> bool {
+    began > first_seen && now.since(first_seen) >= outage_after
 }
 
 struct Notifier {
@@ -162,7 +169,9 @@ impl Notifier {
             since = outage.as_ref().and(since.or(Some(began)));
             gone_at = gone_at.or(Some(began.1)).filter(|_| outage.is_none());
             let event = match (&reported, outage.zip(since), gone_at) {
-                (None, Some((problem, (start, time))), _) if clock.now().since(start) >= after => {
+                (None, Some((problem, (start, time))), _)
+                    if is_due(start, began.0, clock.now(), after) =>
+                {
                     let Problem { code, severity, summary, remedy } = problem;
                     let (code, severity) = (code.to_owned(), severity.to_string());
                     let summary = format!("as {} sees it, {summary}", self.sender.name);
@@ -213,6 +222,22 @@ impl Notifier {
                 interval
             };
             self.world.clock.sleep(pause.min(interval)).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn outage_is_reported_once_it_has_lasted_and_never_by_the_first_look() {
+        let at = |second| Time::ZERO + Duration::from_secs(second);
+        for (began, now, outage_after, expected) in
+            [(10, 14, 4, false), (15, 19, 4, true), (48, 52, 60, false), (67, 71, 60, true)]
+        {
+            let outage_after = Duration::from_secs(outage_after);
+            assert_eq!(is_due(at(10), at(began), at(now), outage_after), expected, "{began}");
         }
     }
 }
