@@ -35,6 +35,7 @@ pub struct Situation {
 pub(super) struct Announcer {
     /// The problems that can explain others, by their keys, and when each was last seen or hidden.
     causes: BTreeMap<String, (Fault, Time)>,
+    has_looked: bool,
 }
 
 impl Announcer {
@@ -48,7 +49,12 @@ impl Announcer {
         let seen = || look.problems.iter().filter_map(|it| Some((it, it.problem.as_ref()?)));
         self.causes.retain(|_, (_, at)| now.since(*at) < GRACE);
         let open = tracker.open.values().filter_map(|it| it.problem.as_ref());
-        let present = seen().map(|(_, it)| it).chain(open.filter(|it| look.ending(it).is_none()));
+        // A new leader cannot know when the previous leader last saw a problem, and assumes that it just did.
+        // Otherwise it could announce the end of a cause too early, and the recovery not at all.
+        let is_new_leader = !std::mem::replace(&mut self.has_looked, true);
+        let hidden = open.filter(|it| is_new_leader || look.ending(it).is_none());
+        let ended = tracker.told.values().flatten().filter_map(|it| it.problem.as_ref());
+        let present = seen().map(|(_, it)| it).chain(hidden).chain(ended.filter(|_| is_new_leader));
         for fault in present.filter(|it| it.check().link <= Link::Absence) {
             self.causes.insert(fault.key(), (fault.clone(), now));
         }
@@ -123,8 +129,9 @@ fn describe(
     });
     let mut items: Vec<_> =
         begun.chain(ends.iter().map(|(_, end)| (end.summary.clone(), None))).collect();
-    if has_recovered && news.is_empty() {
-        items.insert(0, ("healthy again".to_owned(), None));
+    if has_recovered {
+        // Any news is then a warning, and stays the headline.
+        items.insert(news.len(), ("healthy again".to_owned(), None));
     }
     let more = items.len().saturating_sub(MAX_DESCRIBED);
     let described = items.into_iter().take(MAX_DESCRIBED);

@@ -201,12 +201,16 @@ impl Site {
 }
 
 /// Plays phases between commas, each with its seconds and its words. `ack=SUBJECT` ends a phase. Then
-/// the cluster is well for an hour, unless the last phase has lasted that long.
-fn messages(timeline: &str) -> Vec<Event> {
+/// the cluster is well for an hour, unless the last phase has lasted that long. A new leader takes over at
+/// the start of the phase with the index `election`.
+fn messages(timeline: &str, election: Option<usize>) -> Vec<String> {
     let (mut tracker, mut sightings) = (Tracker::default(), Sightings::default());
     let (mut time, mut stored, mut sent) = (0, Vec::new(), Vec::new());
     let lasts = timeline.rsplit(", ").next().unwrap().starts_with("3600");
-    for phase in timeline.split(", ").chain((!lasts).then_some("3600")) {
+    for (index, phase) in timeline.split(", ").chain((!lasts).then_some("3600")).enumerate() {
+        if election == Some(index) {
+            sightings = Sightings::default();
+        }
         let (phase, subject) =
             phase.split_once(" ack=").map_or((phase, None), |(a, b)| (a, Some(b)));
         let (mut words, mut site) = (phase.split(' '), Site::new());
@@ -230,7 +234,8 @@ fn messages(timeline: &str) -> Vec<Event> {
                 .flat_map(|it| receipts(&site.cluster, &site.conditions, it).unwrap().0),
         );
     }
-    sent
+    let text = |it: Event| [vec![it.summary], it.announcement.unwrap().lines].concat().join("\n");
+    sent.into_iter().map(text).collect()
 }
 
 const HEALTHY: &str = "healthy again";
@@ -321,6 +326,16 @@ const FAULTS: &[(&str, &str, &[&str])] = &[
         &["degraded: host3 is down*remedy: switch the machine on*users notice*margin", HEALTHY],
     ),
     (
+        "quick reboot",
+        "60 dead:3 copies:2, 5 down:301 copies:2, 10 copies:2, 5 down:301 copies:2, 30 copies:2",
+        &["host3 is down", HEALTHY],
+    ),
+    (
+        "short fault during a repair",
+        "60 dead:3 copies:2, 5 down:201 copies:2, 30 copies:2",
+        &["host3 is down", HEALTHY],
+    ),
+    (
         "long repair",
         "60 dead:3 copies:2, 900 copies:2",
         &["host3 is down", "lack 3 copies*ended after*host3 is down", HEALTHY],
@@ -382,6 +397,11 @@ const FAULTS: &[(&str, &str, &[&str])] = &[
     ("failed calls", "600 failed-calls", &["warning: failed calls"]),
     ("failing gateway", "600 failed-requests", &["warning: failed requests", "ended"]),
     ("changing leaders", "600 elections", &["warning: elections"]),
+    (
+        "warning beside the recovery",
+        "60 dead:3 copies:2, 600 elections",
+        &["host3 is down", "warning: elections*healthy again*ended after"],
+    ),
     ("advice", "600 clean-stop no-backup old-release", &[]),
     ("renewed certificate", "60 overdue:90", &["not being renewed", HEALTHY]),
     (
@@ -413,12 +433,27 @@ fn matches(text: &str, pattern: &str) -> bool {
 fn each_fault_sends_exactly_its_messages() {
     let mut wrong = Vec::new();
     for (name, timeline, expected) in FAULTS {
-        let text =
-            |it: Event| [vec![it.summary], it.announcement.unwrap().lines].concat().join("\n");
-        let sent: Vec<String> = messages(timeline).into_iter().map(text).collect();
+        let sent = messages(timeline, None);
         let is_right =
             sent.len() == expected.len() && sent.iter().zip(*expected).all(|(a, b)| matches(a, b));
         wrong.extend((!is_right).then(|| format!("{name}: {sent:#?}")));
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+/// Otherwise the reader's last message could say that the cluster is still degraded.
+#[test]
+fn recovery_is_announced_whenever_the_leader_changes() {
+    let mut wrong = Vec::new();
+    for (name, timeline, expected) in FAULTS {
+        if !expected.last().is_some_and(|it| it.contains(HEALTHY)) {
+            continue;
+        }
+        for election in 1..=timeline.split(", ").count() {
+            let sent = messages(timeline, Some(election));
+            let is_right = sent.last().is_some_and(|it| it.contains(HEALTHY));
+            wrong.extend((!is_right).then(|| format!("{name}, phase {election}: {sent:#?}")));
+        }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
