@@ -6,6 +6,9 @@ use crate::{
     shell::sh,
 };
 
+/// A failed check shows what was sent.
+const SHOW_MESSAGES: &str = "trap '[ $? = 0 ] || cat chat >&2' EXIT\n";
+
 #[test]
 fn problem_is_sent_once_and_a_lost_majority_by_the_rest() {
     let mut cluster = Machines::new();
@@ -18,7 +21,9 @@ fn problem_is_sent_once_and_a_lost_majority_by_the_rest() {
         cluster.start(name);
     }
     cluster.join("client", 4, &cluster.token("a", "mount", 1));
-    let check = |cluster: &Machines, script: &str| sh(cluster, &format!("{HELPERS}{script}"));
+    let check = |cluster: &Machines, script: &str| {
+        sh(cluster, &format!("{HELPERS}{SHOW_MESSAGES}{script}"))
+    };
     let history = check(
         &cluster,
         r#"$P health a --wait --timeout ${DEADLINE}s | grep -x 'margin: all data has at least 3 copies; 1 machine may fail'
