@@ -38,8 +38,9 @@ says 'from 1 byte to 2000 MiB'
     bash(&format!("{FAILS_AT_ONCE}{script}"));
 }
 
+/// After 2 s the map gets a backup attempt, which would run out of memory before the mapper does.
 #[test]
-fn failed_allocation_ends_the_job() {
+fn real_time_failed_allocation_ends_the_job() {
     let script = r#"
 limited() {
     RUST_BACKTRACE=0 TOKIO_WORKER_THREADS=2 timeout -s KILL 100 prlimit --data=115000000 \
