@@ -15,20 +15,26 @@ use super::{
 
 /// The last commit before this rule.
 const BASELINE: &str = "c9313bdf7859bd25f775a64b57f312e148431c44";
+/// Keeps a command line below the system's limit.
+const FILES_PER_CALL: usize = 500;
 
 pub(super) fn check(root: &Path, sources: &Sources) -> Result<Vec<String>> {
-    let changed = git(root, &["diff", "--name-only", "--no-renames", BASELINE, "--", "*.rs"])
-        .context(
+    let list_changed = |filter| {
+        git(root, &["diff", "--name-only", "--no-renames", filter, BASELINE, "--", "*.rs"]).context(
             "compare with an earlier commit; in a shallow clone, run `git fetch --unshallow`",
-        )?;
-    let untracked = git(root, &["ls-files", "--others", "--exclude-standard", "--", "*.rs"])?;
-    let existed = git(root, &["ls-tree", "-r", "--name-only", BASELINE])?;
-    let files: Vec<&str> = changed.lines().chain(untracked.lines()).collect();
+        )
+    };
+    let existed = list_changed("--diff-filter=a")?;
+    let blobs = Vec::from_iter(existed.lines().map(|file| format!("{BASELINE}:{file}")));
     let mut old = Vec::new();
-    for file in existed.lines().filter(|file| files.contains(file)) {
-        old.push(git(root, &["show", &format!("{BASELINE}:./{file}")])?);
+    for batch in blobs.chunks(FILES_PER_CALL) {
+        let arguments = std::iter::once("show").chain(batch.iter().map(String::as_str));
+        old.push(git(root, &Vec::from_iter(arguments))?);
     }
-    let current = files.iter().filter_map(|file| Some((*file, &**sources.get(Path::new(file))?)));
+    let changed = list_changed("--diff-filter=d")?;
+    let untracked = git(root, &["ls-files", "--others", "--exclude-standard", "--", "*.rs"])?;
+    let files = changed.lines().chain(untracked.lines());
+    let current = files.filter_map(|file| Some((file, &**sources.get(Path::new(file))?)));
     find_new(&old, current)
 }
 
