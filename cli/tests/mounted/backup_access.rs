@@ -2,18 +2,12 @@
 
 use crate::{harness::Cluster, shell::sh};
 
-/// Runs `script` beside a cluster. `fails CODE TEXT COMMAND...` expects a failure.
+/// Runs `script` beside a cluster. No key is set, so that each test shows where its key comes from.
 fn check(script: &str) {
     let cluster = Cluster::new();
     cluster.start(&["--no-dashboard"]);
-    let prelude = r#"export XDG_STATE_HOME=$PWD/state
-        fails() {
-            local code=0
-            "${@:3}" >said 2>&1 || code=$?
-            [ "$code" = "$1" ] && grep -q -- "$2" said || { echo "exit $code"; cat said; return 1; }
-        }
-        "#;
-    sh(&cluster, &format!("{prelude}{script}"));
+    let helpers = include_str!("backups/helpers.sh");
+    sh(&cluster, &format!("{helpers}unset PLUMERIA_BACKUP_KEY_FILE\n{script}"));
 }
 
 #[test]
