@@ -103,7 +103,7 @@ spec:
       hostNetwork: true
       initContainers:
         - name: join
-          image: "localhost/plumeria:0.6.0"
+          image: "localhost/plumeria:0.7.0"
           imagePullPolicy: IfNotPresent
           args:
             - join
@@ -132,7 +132,7 @@ spec:
               mountPath: /var/lib/plumeria-csi/plumeria.csi
       containers:
         - name: driver
-          image: "localhost/plumeria:0.6.0"
+          image: "localhost/plumeria:0.7.0"
           imagePullPolicy: IfNotPresent
           args:
             - csi
@@ -275,7 +275,7 @@ spec:
         runAsGroup: 65534
       initContainers:
         - name: join
-          image: "localhost/plumeria:0.6.0"
+          image: "localhost/plumeria:0.7.0"
           imagePullPolicy: IfNotPresent
           args:
             - join
@@ -304,7 +304,7 @@ spec:
               mountPath: /identity
       containers:
         - name: driver
-          image: "localhost/plumeria:0.6.0"
+          image: "localhost/plumeria:0.7.0"
           imagePullPolicy: IfNotPresent
           args:
             - csi

@@ -26,8 +26,8 @@ pub struct Versions {
 /// The versions of this release. A message or format change that the previous release cannot read
 /// must raise `newest`, once per release. `oldest` stays, because released data must keep opening.
 ///
-/// Version 9 is not released yet, so further such changes share it.
-pub const VERSIONS: Versions = Versions { oldest: Version(4), newest: Version(9) };
+/// Version 10 is not released yet, so further such changes share it.
+pub const VERSIONS: Versions = Versions { oldest: Version(4), newest: Version(10) };
 
 impl Versions {
     /// Returns whether `version` is supported.
