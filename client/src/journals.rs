@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, error::Error as _, fmt, time::Duration};
 
 use blockstore::{Fence, client::ClientConfig, ids::ServerId, map::MapServer};
-use lockservice::{Namespace, SessionId, message::SessionRow};
+use lockservice::{Namespace, SessionId, internal::Reports, message::SessionRow};
 
 use crate::{
     connect::Connector,
@@ -47,7 +47,7 @@ impl Connector {
     /// If the sessions or the journal headers cannot be read.
     pub async fn journals_on(&self, server: ServerId) -> Result<Vec<ActiveJournal>, Error> {
         let deadline = self.world.clock.now() + self.config.timeout;
-        let rows = self.cluster.locks.sessions(deadline).await;
+        let rows = self.cluster.locks.list_sessions(Reports::Omitted, deadline).await;
         let rows = rows.or_unreachable("cannot list the sessions")?;
         let mut journals = Vec::new();
         for volume in VolumeRef::all(&*self.catalog().await?) {

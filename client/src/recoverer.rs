@@ -17,6 +17,7 @@ use async_trait::async_trait;
 use blockstore::snapshot::Catalog;
 use lockservice::{
     Clerk, Held, Locks as _, Namespace, RecoverError, Recoverer, Server, SessionId, clerk,
+    internal::Reports,
     message::{Kind, SessionRow},
 };
 use world::{World, internal::background, watch};
@@ -186,7 +187,8 @@ impl RecoverySession {
     /// The local rows have no leases, so they cannot tell which sessions are silent.
     async fn can_another_recover(&self) -> bool {
         let Connector { world, cluster, volume, .. } = &self.connector;
-        let rows = cluster.locks.sessions(world.clock.now() + CLOSE_TIMEOUT).await;
+        let rows =
+            cluster.locks.list_sessions(Reports::Omitted, world.clock.now() + CLOSE_TIMEOUT).await;
         let can_recover = |row: &SessionRow| {
             let is_running = row.live && !row.is_silent();
             is_running && row.client.able && row.client.profile().namespace() == volume.namespace

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use blockstore::snapshot::{Command, Snapshot, VolumeCommand};
-use lockservice::{Locks as _, Namespace, clerk::NoopHolder};
+use lockservice::{Locks as _, Namespace, clerk::NoopHolder, internal::Reports};
 
 use crate::{
     connect::Connector,
@@ -91,7 +91,7 @@ impl Connector {
 
     async fn namespaces_with_dead_sessions(&self) -> Result<BTreeSet<Namespace>, Error> {
         let deadline = self.world.clock.now() + self.config.timeout;
-        let sessions = self.cluster.locks.sessions(deadline).await;
+        let sessions = self.cluster.locks.list_sessions(Reports::Omitted, deadline).await;
         let sessions = sessions.or_unreachable("cannot list the sessions")?;
         Ok(sessions
             .iter()

@@ -14,7 +14,7 @@ mod effects;
 pub(crate) mod forfeiture;
 mod held;
 #[cfg(test)]
-mod lease_tests;
+pub(crate) mod lease_tests;
 mod links;
 mod locks;
 pub mod machine;

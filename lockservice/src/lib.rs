@@ -58,6 +58,9 @@ pub use table::Table;
 pub mod internal {
     pub use crate::{
         clerk::forfeiture::allow_forfeiture,
-        protocol::forfeiture::{Forfeited, Resume},
+        protocol::{
+            forfeiture::{Forfeited, Resume},
+            service::Reports,
+        },
     };
 }

@@ -10,6 +10,7 @@ use blockstore::{
 use fs::{Fs, InodeNo, dirty_segments, orphans, truncations};
 use lockservice::{
     Clerk, Locks, clerk,
+    internal::Reports,
     message::{Kind, SessionRow},
 };
 use world::watch;
@@ -170,7 +171,8 @@ async fn while_all_renew<T>(
             && row.client.profile().namespace() == connector.volume.namespace
     };
     let check = || async {
-        let rows = connector.cluster.locks.sessions(clock.now() + lease).await;
+        let rows =
+            connector.cluster.locks.list_sessions(Reports::Omitted, clock.now() + lease).await;
         let rows = rows.or_unreachable("cannot list the sessions")?;
         rows.iter().find(|row| is_overdue(row)).map_or(Ok(()), |row| {
             Err(Error::Refused(format!("session {} does not renew its lease", row.session.0)))

@@ -15,7 +15,7 @@ use fs::{
     mkfs::Root,
     repair::{Action, Exclusion, Plan, TolerantRecovery},
 };
-use lockservice::{Clerk, Locks as _, clerk::NoopHolder};
+use lockservice::{Clerk, Locks as _, clerk::NoopHolder, internal::Reports};
 use runtime::session::ClientIdentity;
 use serde_json::{Value, json};
 use world::World;
@@ -74,7 +74,11 @@ pub async fn run(
         connector.volume().require_file_system()?;
         connector.require_access(wire::rights::Access::ReadWrite)?;
         // The recovery of a dead client drops its journal if that is damaged, before the check.
-        let sessions = access.services.locks.sessions(world.clock.now() + timeout).await;
+        let sessions = access
+            .services
+            .locks
+            .list_sessions(Reports::Omitted, world.clock.now() + timeout)
+            .await;
         if sessions.is_ok_and(|all| all.iter().any(|it| !it.live)) {
             let volume = connector.volume().handle;
             client::internal::require_room_for_snapshot(&*connector.catalog().await?, volume)?;

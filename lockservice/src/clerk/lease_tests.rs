@@ -132,7 +132,7 @@ struct Fixture {
     opened: Time,
 }
 
-fn config(owner: &str) -> Config {
+pub(crate) fn config(owner: &str) -> Config {
     Config {
         owner: owner.to_owned(),
         host: "h".to_owned(),

@@ -7,6 +7,7 @@ use crate::protocol::{
     error::Error,
     message::SessionRow,
     name::{Mode, Name, SessionId, Span},
+    service::Reports,
     shards,
 };
 
@@ -14,7 +15,8 @@ impl Shared {
     /// See [`crate::Locks::may_be_silent`].
     pub(super) async fn may_be_silent(&self, peer: SessionId) -> bool {
         let deadline = self.world.clock.now() + RPC_TIMEOUT;
-        let Ok(Ok(rows)) = self.world.until(deadline, self.service.sessions(deadline)).await else {
+        let rows = self.service.list_sessions(Reports::Omitted, deadline);
+        let Ok(Ok(rows)) = self.world.until(deadline, rows).await else {
             return true;
         };
         // A client renews with two thirds of its lease left, and is overdue with half.
@@ -39,7 +41,7 @@ impl Shared {
         let list = async {
             // List sessions first. Otherwise one that opens in between would appear to lack the
             // lock.
-            let mut sessions = self.service.sessions(deadline).await?;
+            let mut sessions = self.service.list_sessions(Reports::Omitted, deadline).await?;
             let rows = shards::locks(Arc::clone(&self.service), deadline).await?;
             let owners = rows.locks.iter().filter(|row| row.span.contains(name));
             let holders: BTreeSet<_> =

@@ -38,7 +38,7 @@ use crate::protocol::{
     namespace::Namespace,
     proto::{self, lock_service_client::LockServiceClient},
     relay::Relay,
-    service::{self, Events, Service},
+    service::{self, Events, Reports, Service},
     transfer::{Transfer, Transferred},
 };
 
@@ -213,10 +213,23 @@ impl Service for Remote {
     }
 
     async fn sessions(&self, deadline: Time) -> Result<Vec<SessionRow>, Error> {
+        self.list_sessions(Reports::Fresh, deadline).await
+    }
+
+    async fn list_sessions(
+        &self,
+        reports: Reports,
+        deadline: Time,
+    ) -> Result<Vec<SessionRow>, Error> {
+        let question = proto::SessionsQuestion {
+            shard: self.shard.0,
+            omits_reports: reports == Reports::Omitted,
+            takes_latest_reports: reports == Reports::Latest,
+        };
         let call = |mut client: LockServiceClient<_>, request| async move {
             client.list_sessions(request).await
         };
-        let rows = self.call(deadline, self.shard_request(), call).await?;
+        let rows = self.call(deadline, question, call).await?;
         rows.rows
             .into_iter()
             .map(decode_session_row)

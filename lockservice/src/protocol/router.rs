@@ -1,7 +1,11 @@
 //! Leader discovery: presents several coordinators as one service.
 //!
 //! A call goes to the last known leader, follows redirects, and tries the other coordinators after
-//! a timeout. The list of coordinators is either fixed or follows a channel.
+//! a timeout. It still takes a late reply. The list of coordinators is either fixed or follows a channel.
+
+mod attempts;
+#[cfg(test)]
+mod slow_tests;
 
 use std::{future::Future, sync::Arc, time::Duration};
 
@@ -11,6 +15,7 @@ use tokio::sync::Notify;
 use wire::rights::SessionOwner;
 use world::{Time, World, watch};
 
+use self::attempts::{Attempts, Outcome, Repeats};
 use crate::protocol::{
     error::Error,
     forfeiture::{Forfeited, Resume},
@@ -23,7 +28,7 @@ use crate::protocol::{
     name::{Grant, Mode, Name, SessionId, Span},
     namespace::Namespace,
     relay::Relay,
-    service::{self, Events, Service},
+    service::{self, Events, Reports, Service},
     store::{Store, WatchBatches},
     transfer::{Transfer, Transferred},
 };
@@ -82,7 +87,7 @@ fn position(members: &[Member], node: Option<u64>) -> Option<usize> {
 const MIN_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(50);
 const MAX_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// How long to wait for one coordinator when the call has `left` until its deadline. With a short
+/// How long to wait for one coordinator alone when the call has `left` until its deadline. With a short
 /// lease, a frozen leader must not use up a renewal's time: its successor is elected in about half
 /// a second.
 fn attempt_timeout(left: Duration) -> Duration {
@@ -143,7 +148,7 @@ impl Router {
     where
         F: Future<Output = Result<R, Error>>,
     {
-        self.find_leader_and_call(deadline, call).await.map(|(_, reply)| reply)
+        self.find_leader_and_call(deadline, Repeats::IfSilent, call).await.map(|(_, reply)| reply)
     }
 
     /// Completes when a member other than `at` becomes the known leader. A frozen coordinator never
@@ -161,14 +166,16 @@ impl Router {
     async fn find_leader_and_call<R, F>(
         &self,
         deadline: Time,
+        repeats: Repeats,
         call: impl Fn(Arc<dyn Service>, Time) -> F,
     ) -> Result<(u64, R), Error>
     where
         F: Future<Output = Result<R, Error>>,
     {
+        let mut attempts = Attempts::new(&self.world, deadline, repeats);
         let mut next = *self.leader.borrow();
         let (mut tried, started) = (0, self.world.clock.now());
-        loop {
+        let (node, reply) = loop {
             let (now, members) = (self.world.clock.now(), self.members.current());
             let at = position(&members, next).unwrap_or(0);
             let Some((node, listed)) = members.get(at).filter(|_| now < deadline) else {
@@ -179,14 +186,9 @@ impl Router {
                 _ => deadline.min(now + attempt_timeout(deadline.since(now))),
             };
             let member = self.members.service(listed).ok_or(Error::Unreachable)?;
-            let hint = match self.world.until(until, call(member, until)).await {
-                Ok(Ok(result)) => {
-                    self.leader.send_if_modified(|leader| leader.replace(*node) != Some(*node));
-                    return Ok((*node, result));
-                }
-                Ok(Err(Error::NotLeader { leader })) => leader,
-                Ok(Err(Error::Unreachable)) | Err(_) => None,
-                Ok(Err(error)) => return Err(error),
+            let hint = match attempts.ask(*node, until, |limit| call(member, limit)).await? {
+                Outcome::Reply(node, reply) => break (node, reply),
+                Outcome::Elsewhere(hint) => hint,
             };
             tried += 1;
             let hinted = position(&members, hint).filter(|index| *index != at);
@@ -195,9 +197,13 @@ impl Router {
                 self.members.request_refresh();
                 let now = self.world.clock.now();
                 let pause = wire::internal::pause_between_rounds(now.since(started));
-                self.world.clock.sleep_until(deadline.min(now + pause)).await;
+                if let Outcome::Reply(node, reply) = attempts.wait(None, now + pause).await? {
+                    break (node, reply);
+                }
             }
-        }
+        };
+        self.leader.send_if_modified(|leader| leader.replace(node) != Some(node));
+        Ok((node, reply))
     }
 }
 
@@ -237,7 +243,7 @@ impl Service for Router {
 
     async fn listen(&self, session: SessionId, deadline: Time) -> Result<Events, Error> {
         let (at, events) = self
-            .find_leader_and_call(deadline, |member, until| async move {
+            .find_leader_and_call(deadline, Repeats::Never, |member, until| async move {
                 member.listen(session, until).await
             })
             .await?;
@@ -283,6 +289,17 @@ impl Service for Router {
             .await
     }
 
+    async fn list_sessions(
+        &self,
+        reports: Reports,
+        deadline: Time,
+    ) -> Result<Vec<SessionRow>, Error> {
+        self.call_leader(deadline, |member, until| async move {
+            member.list_sessions(reports, until).await
+        })
+        .await
+    }
+
     async fn locks(&self, deadline: Time) -> Result<LockRows, Error> {
         self.call_leader(deadline, |member, until| async move { member.locks(until).await }).await
     }
@@ -294,7 +311,7 @@ impl Service for Router {
         deadline: Time,
     ) -> Result<Relay, Error> {
         let (at, Relay { sender, incoming }) = self
-            .find_leader_and_call(deadline, |member, until| async move {
+            .find_leader_and_call(deadline, Repeats::Never, |member, until| async move {
                 member.relay(session, namespace, until).await
             })
             .await?;
@@ -468,7 +485,7 @@ impl Store for Router {
     ) -> Result<WatchBatches, Error> {
         let watching = &watching;
         let (at, batch) = self
-            .find_leader_and_call(deadline, |member, until| async move {
+            .find_leader_and_call(deadline, Repeats::IfSilent, |member, until| async move {
                 member.watch(watching.clone(), seen, until).await
             })
             .await?;

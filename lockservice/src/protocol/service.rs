@@ -22,6 +22,18 @@ use crate::protocol::{
     transfer::{Transfer, Transferred},
 };
 
+/// The reports in a list of sessions. Each has up to 64 KiB. Coordinators before version 10 always
+/// answer with fresh ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reports {
+    /// None.
+    Omitted,
+    /// Those that came with the latest renewals.
+    Latest,
+    /// New ones, which every client must send first. These are for a person who is waiting.
+    Fresh,
+}
+
 /// A session's events in log order, starting with a snapshot. The stream ends when the coordinator
 /// loses leadership or the client falls behind; the client then listens again.
 pub type Events = BoxStream<'static, Vec<Event>>;
@@ -79,8 +91,14 @@ pub trait Service: Store {
         deadline: Time,
     ) -> Result<(), Error>;
 
-    /// Lists the sessions. Waits up to 300 ms for clients to send fresh stats.
+    /// Lists the sessions. Makes every client send fresh stats, and waits up to 300 ms for them.
     async fn sessions(&self, deadline: Time) -> Result<Vec<SessionRow>, Error>;
+
+    /// Lists the sessions, with the given kind of reports.
+    #[doc(hidden)]
+    async fn list_sessions(&self, _: Reports, deadline: Time) -> Result<Vec<SessionRow>, Error> {
+        self.sessions(deadline).await
+    }
 
     /// Lists the holders and waiters.
     async fn locks(&self, deadline: Time) -> Result<LockRows, Error>;

@@ -10,7 +10,7 @@ use crate::protocol::{
     error::Error,
     group::Shard,
     message::{GroupRow, LoadRow, LockRows, SessionRow},
-    service::Service,
+    service::{Reports, Service},
 };
 
 /// Every shard of the service behind `home`, home first.
@@ -43,10 +43,24 @@ pub async fn locks(home: Arc<dyn Service>, deadline: Time) -> Result<LockRows, E
 /// # Errors
 /// If a shard does not reply.
 pub async fn sessions(home: Arc<dyn Service>, deadline: Time) -> Result<Vec<SessionRow>, Error> {
+    list_sessions(home, Reports::Fresh, deadline).await
+}
+
+/// As [`sessions`], with the given kind of reports.
+///
+/// # Errors
+/// If a shard does not reply.
+#[doc(hidden)]
+pub async fn list_sessions(
+    home: Arc<dyn Service>,
+    reports: Reports,
+    deadline: Time,
+) -> Result<Vec<SessionRow>, Error> {
     let shards = all(home, deadline).await?;
     let mut rows = Vec::new();
     for (number, shard) in shards.iter().enumerate() {
-        let found = shard.sessions(deadline).await?;
+        let reports = if number == 0 { reports } else { Reports::Omitted };
+        let found = shard.list_sessions(reports, deadline).await?;
         if number == 0 {
             rows = found;
             continue;

@@ -15,6 +15,7 @@ use crate::{
     protocol::{
         message::{Renewal, SessionRow},
         name::SessionId,
+        service::Reports,
     },
 };
 
@@ -182,10 +183,16 @@ impl Leases {
 
     /// Fills in the lease time and stats of each row.
     pub fn fill_rows(&self, rows: &mut [SessionRow], now: Time) {
+        self.fill_rows_with(rows, Reports::Latest, now);
+    }
+
+    pub(crate) fn fill_rows_with(&self, rows: &mut [SessionRow], reports: Reports, now: Time) {
         for row in rows {
             if let Some(lease) = self.0.get(&row.session).filter(|lease| !lease.expiring) {
                 row.lease_left = lease.until.since(now);
-                row.report.clone_from(&lease.renewal.report);
+                if reports != Reports::Omitted {
+                    row.report.clone_from(&lease.renewal.report);
+                }
                 row.flushing = lease.renewal.flushing;
             }
         }

@@ -24,7 +24,7 @@ use crate::{
         namespace::Namespace,
         profile::ClassRefusal,
         relay::Relay,
-        service::{Events, Service},
+        service::{Events, Reports, Service},
         session_codec,
         transfer::{Transfer, Transferred},
     },
@@ -56,6 +56,29 @@ impl Server {
                 Err(Error::Protocol(format!("unexpected reply to an open request: {other:?}")))
             }
         }
+    }
+}
+
+impl Server {
+    /// Asks every client to renew its lease now, and waits briefly for that.
+    async fn refresh_reports(&self, deadline: Time) {
+        let began = self.world.clock.now();
+        let asked: Vec<SessionId> = {
+            let inner = self.inner.lock();
+            let ask = |stream: &Stream| stream.try_send(vec![Event::Report]).is_ok();
+            inner.streams.iter().filter(|(_, stream)| ask(stream)).map(|(&s, _)| s).collect()
+        };
+        let fresh = async {
+            loop {
+                let renewed = self.renewed.notified();
+                if self.inner.lock().leases.all_renewed(&asked, began) {
+                    return;
+                }
+                renewed.await;
+            }
+        };
+        // Sessions that do not renew in time are listed with their previous stats.
+        let _ = self.world.until(deadline.min(began + STATS_TIMEOUT), fresh).await;
     }
 }
 
@@ -191,26 +214,20 @@ impl Service for Server {
     }
 
     async fn sessions(&self, deadline: Time) -> Result<Vec<SessionRow>, Error> {
+        self.list_sessions(Reports::Fresh, deadline).await
+    }
+
+    async fn list_sessions(
+        &self,
+        reports: Reports,
+        deadline: Time,
+    ) -> Result<Vec<SessionRow>, Error> {
         self.engine.barrier(deadline).await?;
-        let began = self.world.clock.now();
-        let asked: Vec<SessionId> = {
-            let inner = self.inner.lock();
-            let ask = |stream: &Stream| stream.try_send(vec![Event::Report]).is_ok();
-            inner.streams.iter().filter(|(_, stream)| ask(stream)).map(|(&s, _)| s).collect()
-        };
-        let fresh = async {
-            loop {
-                let renewed = self.renewed.notified();
-                if self.inner.lock().leases.all_renewed(&asked, began) {
-                    return;
-                }
-                renewed.await;
-            }
-        };
-        // Sessions that do not renew in time are listed with their previous stats.
-        let _ = self.world.until(deadline.min(began + STATS_TIMEOUT), fresh).await;
+        if reports == Reports::Fresh {
+            self.refresh_reports(deadline).await;
+        }
         let mut rows = self.look(|table| table.list_sessions());
-        self.inner.lock().leases.fill_rows(&mut rows, self.world.clock.now());
+        self.inner.lock().leases.fill_rows_with(&mut rows, reports, self.world.clock.now());
         Ok(rows)
     }
 

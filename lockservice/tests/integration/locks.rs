@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockservice::{Clerk, Locks, Mode, Name, Remote, Service, Span};
+use lockservice::{Clerk, Locks, Mode, Name, Remote, Service, Span, internal::Reports};
 use wire::{ClusterId, Identity, NodeId};
 use world::internal::testing::{DEADLINE, eventually, sleep, virtual_time};
 
@@ -97,6 +97,11 @@ async fn locks_work_over_a_socket() {
     let rows = remote().sessions(deadline).await.unwrap();
     assert_eq!((rows.len(), rows[0].report.as_str()), (2, "{\"x\":1}"));
     assert!(rows[0].lease_left > lease / 2, "{:?}", rows[0].lease_left);
+    a.report("{\"x\":2}".to_owned());
+    for (reports, expected) in [(Reports::Omitted, ""), (Reports::Latest, "{\"x\":1}")] {
+        let rows = remote().list_sessions(reports, deadline).await.unwrap();
+        assert_eq!((rows[0].report.as_str(), rows[0].is_silent()), (expected, false));
+    }
     assert_eq!(remote().locks(deadline).await.unwrap().locks.len(), 200);
     let other_cluster = Identity { cluster: ClusterId(8), ..endpoint.me };
     let refused = Remote::new(&cluster.world, other_cluster, &endpoint.address)

@@ -28,7 +28,8 @@ use client::{
     remote::Remote,
 };
 use lockservice::{
-    Clerk, Holder, Locks as _, Mode, Name, Pin, Purpose, SessionId, Span, message::SessionRow,
+    Clerk, Holder, Locks as _, Mode, Name, Pin, Purpose, SessionId, Span, internal::Reports,
+    message::SessionRow,
 };
 use tokio::sync::Notify;
 use world::{Time, World};
@@ -279,7 +280,8 @@ impl Contest<'_> {
     /// The session of another writer of the volume that holds a lock.
     async fn holder(&self) -> Outcome<Option<SessionRow>> {
         let locks = Arc::clone(&self.services.locks);
-        let sessions = lockservice::shards::sessions(locks, self.deadline).await;
+        let sessions =
+            lockservice::shards::list_sessions(locks, Reports::Omitted, self.deadline).await;
         let sessions = sessions.or_fail(Kind::Unreachable, || "cannot list the sessions".into())?;
         let is_writer = |row: &SessionRow| {
             let profile = row.client.profile();

@@ -37,6 +37,7 @@ use client::{
 };
 use futures_util::future::join_all;
 use job::workers::{self, KnownWorker};
+use lockservice::internal::Reports;
 use mapreduce::Peers;
 use metrics::catalog::COORDINATOR_DISK_MISSING;
 use monitor::{
@@ -155,6 +156,7 @@ pub struct Observer {
     client: Client,
     /// The CLUSTER argument for the commands in remedies.
     cluster_argument: Option<String>,
+    reports: Reports,
     /// Created at the first use.
     handles: OnceLock<(Remote, Access, Peers)>,
     connections: Mutex<BTreeMap<(Role, String), rpc::Client>>,
@@ -170,14 +172,26 @@ impl Observer {
     fn with_tls_enabled(world: &World, client: &Client) -> Self {
         let (world, client) = (world.clone(), client.clone());
         let (handles, connections) = (OnceLock::new(), Mutex::default());
-        Self { world, client, cluster_argument: None, handles, connections }
+        Self {
+            world,
+            client,
+            cluster_argument: None,
+            reports: Reports::Fresh,
+            handles,
+            connections,
+        }
     }
 
     /// An observer in a coordinator's process, whose `remote` already follows the membership.
     pub(crate) fn of_coordinator(world: &World, client: &Client, remote: Remote) -> Self {
-        let observer = Self::with_tls_enabled(world, client);
+        let observer = Self::with_tls_enabled(world, client).with_reports(Reports::Latest);
         observer.handles.get_or_init(|| observer.connect(remote));
         observer
+    }
+
+    /// Chooses the clients' reports. An observer that runs in the background should ask for no fresh ones.
+    pub(crate) fn with_reports(self, reports: Reports) -> Self {
+        Self { reports, ..self }
     }
 
     /// No part of the API. The cluster's history, read with this `timeout` for each request.
@@ -334,7 +348,7 @@ impl Observer {
         let (status, view, sessions, registered, nodes, volumes) = tokio::join!(
             map.status(deadline),
             map.view(0, deadline),
-            locks.sessions(deadline),
+            locks.list_sessions(self.reports, deadline),
             membership::read(&**locks, deadline),
             self.nodes(deadline),
             map.catalog(deadline),
@@ -501,7 +515,10 @@ impl Source for Observer {
 
     async fn sessions(&self) -> Option<Vec<Session>> {
         let locks = &self.handles().1.services.locks;
-        let rows = locks.sessions(self.world.clock.now() + LEADER_TIMEOUT).await.ok()?;
+        let rows = locks
+            .list_sessions(Reports::Latest, self.world.clock.now() + LEADER_TIMEOUT)
+            .await
+            .ok()?;
         Some(rows.into_iter().filter_map(|row| session(&SessionRow::from(row))).collect())
     }
 

@@ -9,6 +9,7 @@ use std::{
 };
 
 use client::{config::Client, failure::Outcome};
+use lockservice::internal::Reports;
 use monitor::{
     Problem,
     internal::{Ending, Event, Fault},
@@ -100,7 +101,7 @@ struct Notifier {
 impl Notifier {
     async fn run(self, client: Client) {
         let connect = || {
-            let observer = Observer::new(&self.world, &client)?;
+            let observer = Observer::new(&self.world, &client)?.with_reports(Reports::Omitted);
             require_rights(&self.world)?;
             Outcome::Ok((observer.event_ring(REGISTRY_TIMEOUT), observer))
         };

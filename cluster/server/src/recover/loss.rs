@@ -8,7 +8,7 @@ use client::{
     failure::{Failure, Kind, OrFail as _, Outcome},
     remote::Remote,
 };
-use lockservice::message::SessionRow;
+use lockservice::{internal::Reports, message::SessionRow};
 use world::World;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -86,7 +86,11 @@ impl<'a> Session<'a> {
 
     /// The session, while it awaits recovery.
     async fn dead_row(&self) -> Outcome<Option<SessionRow>> {
-        let rows = self.services.locks.sessions(self.world.clock.now() + self.timeout).await;
+        let rows = self
+            .services
+            .locks
+            .list_sessions(Reports::Omitted, self.world.clock.now() + self.timeout)
+            .await;
         let mut rows = rows.or_fail(Kind::Unreachable, unreachable)?.into_iter();
         Ok(rows.find(|row| row.session.0 == self.number && !row.live))
     }

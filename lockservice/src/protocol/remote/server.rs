@@ -28,7 +28,7 @@ use crate::protocol::{
         self,
         lock_service_server::{LockService, LockServiceServer},
     },
-    service::Service,
+    service::{Reports, Service},
 };
 
 /// Exposes a [`Service`] over gRPC. Created by [`adapter`].
@@ -147,9 +147,15 @@ impl LockService for Adapter {
 
     async fn list_sessions(
         &self,
-        request: Request<proto::Question>,
+        request: Request<proto::SessionsQuestion>,
     ) -> RpcResult<proto::SessionRows> {
-        let rows = self.shard(request.into_inner().shard)?.sessions(self.deadline()).await;
+        let question = request.into_inner();
+        let reports = match question {
+            proto::SessionsQuestion { omits_reports: true, .. } => Reports::Omitted,
+            proto::SessionsQuestion { takes_latest_reports: true, .. } => Reports::Latest,
+            _ => Reports::Fresh,
+        };
+        let rows = self.shard(question.shard)?.list_sessions(reports, self.deadline()).await;
         let rows = rows.map_err(|error| to_status(&error))?;
         Ok(Response::new(proto::SessionRows { rows: rows.iter().map(Into::into).collect() }))
     }

@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use futures_util::{StreamExt, stream::BoxStream};
 use lockservice::{
     Error, Grant, Mode, Namespace, SessionId, Span, Transfer, Transferred,
-    internal::{Forfeited, Resume},
+    internal::{Forfeited, Reports, Resume},
     message::{Assignment, Client, Event, LockOp, LockRows, Opened, Renewal, Seq, SessionRow},
     registry::{Op, OpResults, Query, QueryResults, Revision, Store, WatchBatches, WatchSpec},
     relay::Relay,
@@ -273,6 +273,17 @@ impl Service for LockConnection {
     ) -> Result<(), Error> {
         self.call(deadline, move |service_slot, until| async move {
             service_slot.recovered(dead, by, seen, until).await
+        })
+        .await
+    }
+
+    async fn list_sessions(
+        &self,
+        reports: Reports,
+        deadline: Time,
+    ) -> Result<Vec<SessionRow>, Error> {
+        self.call(deadline, |service_slot, until| async move {
+            service_slot.list_sessions(reports, until).await
         })
         .await
     }

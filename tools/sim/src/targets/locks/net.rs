@@ -11,7 +11,7 @@ use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::Bo
 use lockservice::{
     Error, Grant, LockGroup, MoveId, Name, Namespace, Server, Service, SessionId, Shard, Transfer,
     Transferred,
-    internal::{Forfeited, Resume},
+    internal::{Forfeited, Reports, Resume},
     message::{
         Assignment, Client, GroupCommand, GroupPart, GroupReply, LockOp, LockRows, LocksToRecover,
         Opened, Renewal, Seq, SessionRow,
@@ -449,6 +449,16 @@ impl Service for Connection {
                 move |server, until| async move { server.recovered(dead, by, seen, until).await },
             );
         self.call(deadline, call).await
+    }
+
+    async fn list_sessions(
+        &self,
+        reports: Reports,
+        deadline: Time,
+    ) -> Result<Vec<SessionRow>, Error> {
+        let list =
+            handler(move |server, until| async move { server.list_sessions(reports, until).await });
+        self.call(deadline, list).await
     }
 
     async fn sessions(&self, deadline: Time) -> Result<Vec<SessionRow>, Error> {
