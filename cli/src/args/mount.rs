@@ -14,7 +14,7 @@ Mount options (-o):
   outage_timeout=D       calls wait this long while the cluster is unreachable (default 15m)
   hard, soft             calls wait without a limit, or fail as soon as the lease ends
   nosuid, nodev, noexec  as in mount(8); `user` implies all three
-  noatime                reads do not update access times
+  noatime                always in effect, also with atime or relatime: reads update no access times
   nodiratime, lazytime   as in mount(8); Plumeria always behaves this way
   allow_other            let other users access a mount made by an ordinary user
   nofuseblk              mount as plain FUSE: umount(8) and sync(1) will not wait for write-back
@@ -31,7 +31,7 @@ Mount options (-o):
   http=ADDRESS           serve /metrics, /livez and /readyz there
   log_slow=D             log operations that take D or longer (default 1s), or `off`
   remount                replace the flags of an existing mount with the given ones
-Also accepted: defaults, default_permissions, relatime, auto, noauto, nofail, _netdev, x-*.";
+Also accepted: defaults, default_permissions, auto, noauto, nofail, _netdev, x-*.";
 
 #[derive(Args, Debug)]
 pub(crate) struct Mount {

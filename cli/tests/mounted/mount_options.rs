@@ -54,8 +54,35 @@ fn copied_helper_applies_options() {
     wait_until("the watchdog", || shell(&cluster, &watchdog).status.success());
 
     sh(&cluster, &format!("{HELPER} -o remount,rw; mnt2/true"));
-    let mut names = (0..).map(|number| format!("b{number}"));
-    wait_until("access times", || read_updates_atime(&cluster, &names.next().unwrap()));
+}
+
+/// The kernel shows `relatime` unless it is told otherwise, and FUSE cannot refuse a remount.
+#[test]
+fn mount_table_always_says_noatime() {
+    let cluster = cluster_with_helper();
+    let says_noatime = |path: &str| {
+        let shown = sh(&cluster, &format!("findmnt -no OPTIONS {path}"));
+        shown.split(',').any(|option| option == "noatime")
+    };
+    assert!(says_noatime("mnt"), "the mount of `plumeria dev`");
+    for option in ["defaults", "atime", "relatime", "noatime,atime", "nofuseblk,relatime"] {
+        sh(&cluster, &format!("{HELPER} -o {option}"));
+        assert!(says_noatime("mnt2") && !read_updates_atime(&cluster, "a"), "{option}");
+        sh(&cluster, &format!("{HELPER} -o remount,{option}"));
+        assert!(says_noatime("mnt2"), "a remount with {option}");
+        sh(&cluster, "$P umount mnt2");
+    }
+    sh(&cluster, &format!("{HELPER} -o noexec; mkdir bound; mount --bind mnt2 bound"));
+    for before in ["true", "$P reload mnt2"] {
+        sh(&cluster, before);
+        for (path, option) in [("mnt2", "atime,relatime"), ("bound", "atime,strictatime")] {
+            sh(&cluster, &format!("mount -i -o remount,bind,noexec,{option} {path}"));
+            wait_until("noatime", || says_noatime(path));
+            sh(&cluster, &format!("findmnt -no OPTIONS {path} | grep noexec"));
+            assert!(!read_updates_atime(&cluster, "a"), "{path}, {option}");
+        }
+    }
+    sh(&cluster, "umount bound");
 }
 
 #[test]

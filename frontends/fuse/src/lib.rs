@@ -30,6 +30,7 @@ mod lock_waits;
 mod loop_device;
 mod mount_point;
 mod mount_table;
+mod no_atime;
 mod notify;
 mod operation;
 mod options;

@@ -72,7 +72,7 @@ pub struct ExtraOptions {
     pub fuseblk: bool,
     /// Let other users access a mount made by an ordinary user. Always on for root.
     pub allow_other: bool,
-    /// `noatime`.
+    /// `noatime`. The session sets it again after a remount without it, if it may.
     pub no_atime: bool,
     /// `nodiratime`.
     pub no_dir_atime: bool,

@@ -22,6 +22,7 @@ use world::World;
 use crate::{
     Error, MountFlags, Mounted, fusectl, mount_point,
     mount_table::{self, Row},
+    no_atime,
 };
 
 /// The mount that a session made.
@@ -80,6 +81,24 @@ impl OwnMount {
         self.current(rows).filter(|row| mount_table::topmost(rows, &row.mounted.path) == Some(*row))
     }
 
+    /// Sets `noatime` on this mount and its bind mounts, as far as they are not covered.
+    fn restore_no_atime(&self, rows: &[Row]) {
+        let connection = self.mounted().map(|mounted| mounted.connection);
+        let is_wrong = |row: &&Row| {
+            Some(row.mounted.connection) == connection
+                && row.mounted.kind.starts_with("fuse")
+                && !row.flags.no_atime
+                && mount_table::topmost(rows, &row.mounted.path) == Some(*row)
+        };
+        for Row { mounted: Mounted { path, .. }, .. } in rows.iter().filter(is_wrong) {
+            if self.is_connected()
+                && let Err(error) = no_atime::set(path)
+            {
+                tracing::debug!(?path, %error, "cannot set noatime on a mount");
+            }
+        }
+    }
+
     /// Whether the kernel's connection is alive. Its number cannot be reused while it is.
     pub(crate) fn is_connected(&self) -> bool {
         let mut device = [PollFd::new(&self.device, PollFlags::empty())];
@@ -125,7 +144,8 @@ impl OwnMount {
     }
 }
 
-/// Follows the flags of a mount in the mount table. FUSE has no request for a remount.
+/// Follows the flags of a mount in the mount table. FUSE has no request for a remount, and so cannot
+/// refuse one. With `keeps_no_atime`, the watcher restores `noatime` instead, where the daemon may.
 pub(crate) struct FlagWatcher {
     /// `None` while the mount is not attached in this mount namespace.
     pub(crate) flags: watch::Receiver<Option<MountFlags>>,
@@ -134,11 +154,15 @@ pub(crate) struct FlagWatcher {
 }
 
 impl FlagWatcher {
-    pub(crate) fn start(world: &World, own: Arc<OwnMount>) -> io::Result<Self> {
+    pub(crate) fn start(
+        world: &World,
+        own: Arc<OwnMount>,
+        keeps_no_atime: bool,
+    ) -> io::Result<Self> {
         let table = OpenOptions::new().read(true).open(mount_table::MOUNTINFO)?;
         let (stopped, stop) = io::pipe()?;
         let (sender, flags) = watch::channel(own.row.as_ref().map(|row| row.flags));
-        let work = move || follow_flags(&own, &table, &stopped, &sender);
+        let work = move || follow_flags(&own, &table, &stopped, &sender, keeps_no_atime);
         world.tasks.thread("fuse-flags", Box::new(work));
         Ok(Self { flags, _stop: stop })
     }
@@ -149,9 +173,13 @@ fn follow_flags(
     table: &File,
     stopped: &PipeReader,
     sender: &watch::Sender<Option<MountFlags>>,
+    keeps_no_atime: bool,
 ) {
     loop {
         if let Ok(rows) = mount_table::rows() {
+            if keeps_no_atime {
+                own.restore_no_atime(&rows);
+            }
             own.is_visible.store(own.visible(&rows).is_some(), Ordering::Relaxed);
             let flags = own.current(&rows).map(|row| row.flags);
             sender.send_if_modified(|known| std::mem::replace(known, flags) != flags);

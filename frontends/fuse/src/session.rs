@@ -125,6 +125,7 @@ struct Parts {
     negotiated: Arc<OnceLock<Negotiated>>,
     root: Root,
     expects_destroy: bool,
+    keeps_no_atime: bool,
     threads: usize,
     /// The PID namespace in which the mount was made.
     pid_namespace: String,
@@ -145,6 +146,7 @@ impl Parts {
             negotiated: Arc::default(),
             root: Root(extra.root.unwrap_or(crate::Ino::ROOT)),
             expects_destroy: extra.fuseblk,
+            keeps_no_atime: extra.no_atime,
             threads: options.threads.max(1),
             pid_namespace: process::pid_namespace(),
         };
@@ -231,7 +233,7 @@ impl Session {
     ) -> Result<Self, Error> {
         let (own, channel) = (Arc::new(own), session.as_fd().as_raw_fd());
         let Parts { barrier, pending, readers, root, .. } = &parts;
-        let watcher = FlagWatcher::start(world, own.clone())
+        let watcher = FlagWatcher::start(world, own.clone(), parts.keeps_no_atime)
             .map_err(|error| Error::io("watching the mount table", error))?;
         let device = own.device();
         let notifier = Notifier::start(

@@ -84,6 +84,7 @@ impl Default for MountOptions {
         let mut extra = ExtraOptions::default();
         extra.fuseblk = true;
         extra.idmap = true;
+        extra.no_atime = true;
         extra.log_slower_than = Some(SLOW_OPERATION);
         Self {
             read_only: false,
@@ -171,7 +172,6 @@ impl MountOptions {
             "nosuid" | "suid" => self.deny(Restriction::Suid, option == "nosuid"),
             "nodev" | "dev" => self.deny(Restriction::Devices, option == "nodev"),
             "noexec" | "exec" => self.deny(Restriction::Programs, option == "noexec"),
-            "noatime" | "atime" => self.extra.no_atime = option == "noatime",
             "nodiratime" | "diratime" => self.extra.no_dir_atime = option == "nodiratime",
             "lazytime" | "nolazytime" => self.extra.lazy_time = option == "lazytime",
             "fuseblk" | "nofuseblk" => self.extra.fuseblk = option == "fuseblk",
@@ -272,11 +272,14 @@ impl MountOptions {
 fn has_no_effect(option: &str) -> bool {
     // Read by `mount(8)` and systemd themselves.
     let for_mount = ["", "defaults", "auto", "noauto", "nofail", "_netdev", "nouser", "nousers"];
-    // Always in force. As in the kernel, `relatime` does not cancel `noatime`.
-    let always = ["relatime", "default_permissions", "nostrictatime", "nomand", "noiversion"];
+    // Every mount is `noatime`.
+    let access_times = ["noatime", "atime", "relatime"];
+    // Always in force.
+    let always = ["default_permissions", "nostrictatime", "nomand", "noiversion"];
     // On a remount, `mount(8)` repeats the last three from the mount table.
     let prefixes = ["x-", "X-", "comment=", "user=", "user_id=", "group_id=", "blksize="];
     for_mount.contains(&option)
+        || access_times.contains(&option)
         || always.contains(&option)
         || prefixes.iter().any(|prefix| option.starts_with(prefix))
 }

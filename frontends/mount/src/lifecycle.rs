@@ -64,7 +64,7 @@ pub async fn serve(
 }
 
 /// As [`serve`], with further options. Tools can read `description` from the attribute
-/// [`control::DAEMON`](crate::control::DAEMON).
+/// [`control::DAEMON`](crate::control::DAEMON). The mount is always `noatime`.
 ///
 /// On a `fuseblk` mount, another process's `umount` returns only after the caller has reacted to
 /// [`Mount::ended`] with [`Mount::unmount`].
@@ -77,9 +77,11 @@ pub async fn serve_with(
     fs: Arc<Fs>,
     path: &Path,
     options: &Options,
-    extra: ExtraOptions,
+    mut extra: ExtraOptions,
     description: String,
 ) -> Result<Mount, Error> {
+    // To update an access time, a read would have to take the file away from all other readers.
+    extra.no_atime = true;
     let mounted = new_mounted_fs(world, &fs, options, extra, description);
     mounted.reference_root().await?;
     let session = fuse::serve_with(world, mounted.clone(), path, options, extra).await?;

@@ -23,7 +23,8 @@ fn claim_is_created_shared_expanded_and_deleted() {
     let read_only = PublishRequest { readonly: true, ..driver.publish_request(id, "ro", "noexec") };
     driver.send_publish(read_only).unwrap();
     let other = driver.claim("b");
-    driver.publish(&other, "other", "").unwrap();
+    driver.publish(&other, "other", "atime,relatime").unwrap();
+    driver.sh("for pod in one ro other; do findmnt -no OPTIONS pods/$pod | grep noatime; done");
     assert_fails(driver.publish(id, "one", "ro"), Code::AlreadyExists);
     assert_fails(driver.publish(&other, "one", ""), Code::AlreadyExists);
     assert_eq!(driver.shared_mounts(), ["main"]);

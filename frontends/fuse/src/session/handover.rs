@@ -57,7 +57,7 @@ impl ConnectionState {
 }
 
 /// Prepares to serve `fs` on the mount on `path`, whose connection is `device`. The session is paused,
-/// and has no effect on the mount until [`Session::activate`].
+/// and has no effect on the mount until [`Session::activate`], except that it sets `noatime`.
 ///
 /// # Errors
 /// If the connection uses a capability that this release lacks, or nothing is mounted on `path`.
@@ -76,7 +76,11 @@ pub async fn take_over<F: FileSystem>(
     own.set_served(false);
     own.mounted().ok_or_else(|| Error::NotMounted(path.to_owned()))?;
 
-    let extra = ExtraOptions { idmap: negotiated.allows_idmap(), ..ExtraOptions::default() };
+    let extra = ExtraOptions {
+        idmap: negotiated.allows_idmap(),
+        no_atime: true,
+        ..ExtraOptions::default()
+    };
     let extra = state.fixed_options(extra);
     let (mut parts, adapter) = Parts::new(world, fs, options, extra);
     if parts.pid_namespace != state.pid_namespace {
