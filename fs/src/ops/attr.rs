@@ -38,6 +38,7 @@ impl Changes<'_> {
                 tx.check_guard(ino, None)?;
                 if let Some(size) = set.size {
                     tx.prepare_resize(ino, size)?;
+                    tx.drop_capabilities(ino)?;
                 }
                 let now = tx.now();
                 tx.set_mode(ino, &set)?;

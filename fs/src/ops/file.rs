@@ -216,12 +216,30 @@ impl Tx<'_> {
             self.state.mappable_pages.on_page(ino);
             self.register_io(ino)?;
         }
-        let written = self.write(ino, offset, data);
+        let written = self.write_without_capabilities(ino, offset, data);
         if matches!(written, Err(Stop::Need(_))) {
             self.state.gates.register_unpausable_io(ino.lock());
             self.state.mappable_pages.on_waiting_request(ino);
         }
         written
+    }
+
+    /// As [`Tx::write`], and removes the file's capabilities. The kernel does so only for those that it
+    /// knows of.
+    fn write_without_capabilities(
+        &mut self,
+        ino: InodeNo,
+        offset: Option<u64>,
+        data: &Bytes,
+    ) -> Result<u64, Stop> {
+        self.prepare_change()?;
+        self.hold(ino.lock(), Mode::Exclusive)?;
+        if !data.is_empty() && self.live(ino)?.has_xattrs() {
+            self.regular(ino)?;
+            self.check_write(ino, offset)?;
+            self.drop_capabilities(ino)?;
+        }
+        self.write(ino, offset, data)
     }
 
     /// Writes at `offset`, or with `None` at the end of the file. Returns the offset.

@@ -137,6 +137,33 @@ async fn acls_track_modes_and_are_inherited() {
     volume.check().await;
 }
 
+/// As on Linux, a store through a mapping keeps them. Its write-back may follow a later `setcap`.
+#[virtual_time]
+#[test]
+async fn every_write_removes_capabilities() {
+    const CAPABILITY: &[u8] = b"security.capability";
+    let volume = Volume::new().await;
+    let (a, b) = (volume.mount().await, volume.mount().await);
+    let ino = a.file(ROOT, "f", b"program").await;
+    let resize = |size| SetAttributes { size: Some(size), ..SetAttributes::default() };
+    for change in ["small write", "large write", "append", "truncation", "extension", "store"] {
+        b.fs.setxattr(ino, CAPABILITY, b"all", XattrMode::Set, ME).await.unwrap();
+        match change {
+            "small write" => a.fs.write(ino, 0, Bytes::from_static(b"x")).await,
+            "large write" => a.fs.write(ino, 0, vec![1; 10_000].into()).await,
+            "append" => a.fs.append(ino, Bytes::from_static(b"x")).await.map(drop),
+            "truncation" => a.fs.setattr(ino, resize(5)).await.map(drop),
+            "extension" => a.fs.setattr(ino, resize(50)).await.map(drop),
+            _ => a.fs.write_mapped(ino, 0, Bytes::from_static(b"x")).await,
+        }
+        .unwrap();
+        assert_eq!(b.fs.getxattr(ino, CAPABILITY).await.is_ok(), change == "store", "{change}");
+    }
+    a.fs.close().await.unwrap();
+    b.fs.close().await.unwrap();
+    volume.check().await;
+}
+
 #[virtual_time]
 #[test]
 async fn chown_and_write_kill_privileges() {

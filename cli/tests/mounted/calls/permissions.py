@@ -91,4 +91,29 @@ def an_acl_keeps_setgid_for_group_members(a, b):
     compare(a, b, actions, (0o2770,), os.mkdir)
 
 
+def every_write_removes_capabilities_from_another_mount(a, b):
+    """Root's first write makes its kernel note that the file has no privileges."""
+    name, value = "security.capability", struct.pack("<5I", 0x02000001, 1, 0, 0, 0)
+    write(f"{a}/source", b"source")
+    source = os.open(f"{a}/source", os.O_RDONLY)
+    changes = {
+        "small write": lambda file: os.pwrite(file, b"x", 0),
+        "large write": lambda file: os.pwrite(file, bytes(100_000), 0),
+        "truncation": lambda file: os.ftruncate(file, 1),
+        "fallocate": lambda file: os.posix_fallocate(file, 0, 200_000),
+        "copy": lambda file: os.copy_file_range(source, file, 6, 0, 0),
+    }
+    write(f"{a}/program")
+    for flags in os.O_RDWR, os.O_WRONLY, os.O_WRONLY | os.O_APPEND:
+        file = os.open(f"{a}/program", flags)
+        for call, change in changes.items():
+            if call == "copy" and flags & os.O_APPEND:
+                continue
+            os.write(file, b"first")
+            os.setxattr(f"{b}/program", name, value)
+            change(file)
+            equal(name in os.listxattr(f"{b}/program"), False, f"{call}, flags {flags:#o}")
+        os.close(file)
+
+
 main(globals())
