@@ -7,8 +7,8 @@ use std::{
 };
 
 use crate::{
-    harness::{Cluster, describe, kernel_is_at_least, program, python, require_kernel},
-    linux_calls::run_case,
+    harness::{Cluster, describe, kernel_is_at_least, operations, program, python, require_kernel},
+    linux_calls::{mounted_twice, run_case, script},
 };
 
 /// Increments counters in a mapping for two seconds, with one statement before and one after each
@@ -243,6 +243,34 @@ fn stores_and_writes_are_seen_under_loans_and_across_reloads() {
     let paths = [cluster.path("mnt2/f"), cluster.path("mnt/f")];
     let reload = [program(), "reload".into(), cluster.path("mnt2")];
     python(CHANGES_UNDER_LOANS, &[&paths[..], &reload[..]].concat());
+}
+
+#[test]
+fn mappings_outlive_random_changes_on_another_mount() {
+    let cluster = mounted_twice();
+    let arguments = [cluster.text("mnt"), cluster.text("mnt2"), operations(30).to_string()];
+    run_case("mappings", "random_changes_beside_mappings", &arguments);
+}
+
+#[test]
+fn records_behind_a_mapped_header_survive() {
+    let cluster = mounted_twice();
+    let mounts = [cluster.text("mnt"), cluster.text("mnt2")];
+    run_case("mappings", "records_behind_a_mapped_header", &mounts);
+}
+
+/// Prints the size of the kernel's folios. Fails if they are larger than the mount assumes, as they
+/// would be on an older kernel with a backport.
+#[test]
+fn folios_are_no_larger_than_the_mount_assumes() {
+    let cluster = Cluster::new();
+    cluster.start(&[]);
+    let metrics = cluster.mount_second_with_metrics("defaults");
+    let is_large = fuse::internal::has_large_folios().to_string();
+    let arguments = [cluster.text("mnt"), cluster.text("mnt2"), metrics, is_large];
+    let output = script("mappings").arg("folio_size").args(arguments).output().unwrap();
+    assert!(output.status.success(), "{}", describe(&output));
+    print!("{}", String::from_utf8_lossy(&output.stdout));
 }
 
 /// Runs a case of `calls/traffic.py`.

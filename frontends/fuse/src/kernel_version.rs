@@ -11,14 +11,18 @@ impl KernelVersion {
     /// The running kernel's version, or the override if that is lower. An unreadable version counts
     /// as the oldest, because the paths for old kernels are correct on every kernel.
     pub(crate) fn detect() -> Self {
-        let running = Self::parse(&rustix::system::uname().release().to_string_lossy());
-        let running = running.unwrap_or_default();
+        let running = Self::running();
         let Some(text) = std::env::var_os(OVERRIDE) else { return running };
         if let Some(forced) = Self::parse(&text.to_string_lossy()) {
             return forced.min(running);
         }
         tracing::warn!(value = ?text, "ignoring {OVERRIDE}: expected a version such as 6.1");
         running
+    }
+
+    /// The running kernel's version, whatever the override.
+    pub(crate) fn running() -> Self {
+        Self::parse(&rustix::system::uname().release().to_string_lossy()).unwrap_or_default()
     }
 
     /// Kernels before 6.16 write back a copy of a mapped page, and then treat the page as clean.

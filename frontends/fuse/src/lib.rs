@@ -94,6 +94,7 @@ pub mod internal {
             begin_urgency, can_expire_names, delays_requests, expire_attributes, invalidated_pages,
             kernel_expires_names,
         },
+        page::{MAX_FOLIO_BYTES, has_large_folios},
         process::{
             can_inspect, can_inspect_all,
             credentials::{Capability, Credentials},

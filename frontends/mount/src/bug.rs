@@ -64,6 +64,46 @@ bugs! {
         "reads go on while the kernel places an append beyond the end",
         Test("misplaced_append_waits_for_reads")
     ),
+    DataBeyondSize(
+        "data-beyond-size",
+        "a READ fills a page with data beyond the kernel's size",
+        Test("store_keeps_what_another_mount_has_appended")
+    ),
+    FaultRefreshesSize(
+        "fault-refreshes-size",
+        "the daemon's own call lowers the size for a page fault, and zeroes the page late",
+        Test("fault_after_a_truncation_causes_no_late_zeroing")
+    ),
+    LateSetattrIgnored(
+        "late-setattr-ignored",
+        "a size hint counts although a SETATTR reply may still undo it",
+        Test("late_setattr_reply_hides_no_data")
+    ),
+    ExtensionFromOldSize(
+        "extension-from-old-size",
+        "the kernel extends a file from a size that another mount has raised",
+        Test("extension_beside_a_fault_zeroes_no_data")
+    ),
+    ZeroedGapKept(
+        "zeroed-gap-kept",
+        "pages stay cached that a write beyond an old size may have zeroed",
+        Test("write_beside_a_fault_leaves_no_zeros")
+    ),
+    ZeroedBytesWritten(
+        "zeroed-bytes-written",
+        "a page goes back with the zeros that its write-back has put over a write",
+        Test("write_back_beside_an_extending_write_keeps_its_bytes")
+    ),
+    LargeFolioReadFails(
+        "large-folio-read-fails",
+        "the READ of a large folio fails as if it were read-ahead",
+        Test("read_of_a_large_folio_does_not_fail")
+    ),
+    WriteLocksOnePage(
+        "write-locks-one-page",
+        "a pending write is taken to lock one page of its folio",
+        Test("stores_pass_a_write_that_has_locked_a_large_folio")
+    ),
     ChangedNameKept(
         "changed-name-kept",
         "a name stays cached after another mount has changed it",

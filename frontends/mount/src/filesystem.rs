@@ -138,7 +138,7 @@ impl FileSystem for MountedFs {
         // The kernel assumes that a failed copy has changed nothing.
         let copied = (call.operation == Operation::CopyRange).then_some(FileRange::ALL);
         if let Some(range) = self.pages.in_flight.take_write(call.ino, call.id).or(copied) {
-            drop(Pages::new(&self.pages, call.ino, range).drop_refused_write(&self.world));
+            drop(Pages::new(&self.pages, call.ino, range).drop_for_write(&self.world));
         }
     }
 

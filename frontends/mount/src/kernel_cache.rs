@@ -32,7 +32,7 @@
 //! | [`listings`] | Which parts of a listing carry attributes |
 //! | [`lifetimes`] | Expiring names and attributes that the kernel may cache beyond the lease |
 //! | [`stale_retries`] | Making a call succeed when the kernel repeats it after `ESTALE` |
-//! | [`pages`] | The six rules for sizes and pages |
+//! | [`pages`] | The rules for sizes and pages |
 //! | [`rights`] | Checking again what the kernel has allowed by old attributes |
 //! | [`replies`] | The lifetimes in each reply, the removal of changed names, and the daemon's own calls |
 //! | [`invalidate`] | Emptying the caches when a lock is revoked |

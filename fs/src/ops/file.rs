@@ -141,14 +141,21 @@ impl Fs {
 
     /// As [`Fs::write`], for a page that was modified through a mapping. The kernel may be writing
     /// it back for an invalidation, so this write is never paused. Bytes past the end of the file
-    /// are ignored, whatever size the kernel has cached.
+    /// are ignored, whatever size the kernel has cached. Zeros fill no hole, unless there is nothing
+    /// else to write: the kernel may write many pages back for one store.
     ///
     /// # Errors
     /// As [`Fs::write`].
     pub async fn write_mapped(&self, ino: InodeNo, offset: u64, data: Bytes) -> Result<(), Error> {
         self.take_writeback_error(ino)?;
         let _writing = self.invalidator.begin_mapped_write(ino);
-        let written = self.driver.run_io(|tx| tx.write_mapped(ino, offset, &data)).await;
+        let mut done = 0;
+        let written = loop {
+            match self.driver.run_io(|tx| tx.write_mapped(ino, offset, &data, done)).await {
+                Ok(end) if end < data.len() => done = end,
+                last => break last.map(drop),
+            }
+        };
         if written.as_ref().is_err_and(Error::is_no_space) {
             self.ctx.state.lock().mappable_pages.note_full_volume(ino);
         }
@@ -173,24 +180,53 @@ fn read_ahead(
     is_needed.then_some(ahead)
 }
 
+/// The next bytes of a mapping's `data` at `offset` to write, from the index `done` on. Skips the pages
+/// that are zeros in a hole. If all are, the first remains, so that the times change.
+fn next_mapped_run(cached: &CachedInode, offset: u64, data: &[u8], done: usize) -> Range<usize> {
+    let page_of = |index: usize| (offset + index as u64) / PAGE;
+    let page_end = |index| ((page_of(index) + 1) * PAGE - offset).min(data.len() as u64) as usize;
+    let is_skipped = |index: usize| {
+        let is_hole = !cached.data.runs.has(page_of(index)) && !cached.on_disk(page_of(index));
+        is_hole && data[index..page_end(index)].iter().all(|byte| *byte == 0)
+    };
+    let end_of_run = |mut index: usize, skips: bool| {
+        while index < data.len() && is_skipped(index) == skips {
+            index = page_end(index);
+        }
+        index
+    };
+    match end_of_run(done, true) {
+        start if start == data.len() && start > 0 && done == 0 => 0..page_end(0),
+        start => start..end_of_run(start, false),
+    }
+}
+
 impl Tx<'_> {
-    fn write_mapped(&mut self, ino: InodeNo, offset: u64, data: &Bytes) -> Result<(), Stop> {
+    /// Writes the next run of pages after the first `done` bytes of `data`. Returns how many bytes are
+    /// done then.
+    fn write_mapped(
+        &mut self,
+        ino: InodeNo,
+        offset: u64,
+        data: &Bytes,
+        done: usize,
+    ) -> Result<usize, Stop> {
         self.state.mappable_pages.on_page(ino);
         self.hold(ino.lock(), Mode::Exclusive)?;
         self.regular(ino)?;
-        let within = self.state.cache[ino].size.saturating_sub(offset);
-        let written = match within < data.len() as u64 {
-            true => self.write(ino, Some(offset), &data.slice(..within as usize)),
-            false => self.write(ino, Some(offset), data),
-        };
-        match written {
+        self.need_allocation_map(ino)?;
+        let cached = &self.state.cache[ino];
+        let within = cached.size.saturating_sub(offset).min(data.len() as u64) as usize;
+        let run = next_mapped_run(cached, offset, &data[..within], done.min(within));
+        let end = if run.end < within { run.end } else { data.len() };
+        match self.write(ino, Some(offset + run.start as u64), &data.slice(run)) {
             // An invalidation writes one page at a time. Asking for space for each would take minutes.
             Err(Stop::Need(Need::DataCredit(_)))
                 if self.state.mappable_pages.is_volume_full(ino) =>
             {
                 Err(Error::NoSpace.into())
             }
-            written => written.map(drop),
+            written => written.map(|_| end),
         }
     }
 

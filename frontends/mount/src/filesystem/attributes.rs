@@ -168,12 +168,13 @@ impl MountedFs {
         }
         if resized {
             // The kernel blocks write-back during a truncation, so an invalidation could deadlock.
-            // It drops all pages itself afterwards.
-            if self.pages.size_hints.wait_for_pending().await {
+            // It drops all pages itself if the reply changes its size.
+            let has_waited = self.pages.announce_extension(node, entry.attributes.size).await;
+            if self.pages.size_hints.wait_for_pending().await || has_waited {
                 // The lock may have been revoked during the wait.
                 entry.valid_until = self.world.clock.now();
             }
-            self.pages.note_unconditional_size(node, entry.attributes.size);
+            self.pages.note_unconditional_attributes(&entry.attributes);
         } else {
             self.pages.announce_unconditional(&mut entry).await;
         }

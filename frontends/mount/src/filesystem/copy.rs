@@ -39,13 +39,17 @@ pub(super) async fn copy_range(mount: &MountedFs, request: CopyRange) -> Result<
     if length == 0 {
         return Ok(0);
     }
-    copy.remove_privileges().await?;
+    copy.remove_set_id().await?;
     mount.pages.note_write(target, WriteOptions::default());
     let result = copy.run(length).await;
     if copy.done == 0 {
         return result.map(|()| 0);
     }
     let written = FileRange::at(request.target_offset, copy.done);
+    if mount.kernel.abilities().has_large_folios {
+        // The kernel zeroes the copied part of a large folio, and keeps the folio if it cannot split it.
+        mount.pages.invalidate_pages(target, written).await;
+    }
     mount.pages.announce_write(target, written, false).await;
     Ok(copy.done as u32)
 }
@@ -126,12 +130,14 @@ impl Copier<'_> {
         Ok(())
     }
 
-    /// Does what a write does to the setuid and setgid bits and to file capabilities.
-    async fn remove_privileges(&self) -> Result<()> {
+    /// Does what a write does to the setuid and setgid bits.
+    async fn remove_set_id(&self) -> Result<()> {
         let CopyRange { target: file @ (ino, _), process, .. } = self.request;
         let has_bits = self.attributes(file).await?.mode & SET_ID_BITS != 0;
-        let strips = has_bits && !process.can_keep_set_id();
-        self.mount.remove_privileges(ino, strips, process).await
+        if has_bits && !process.can_keep_set_id() {
+            self.mount.remove_set_id(ino, process).await?;
+        }
+        Ok(())
     }
 
     async fn attributes(&self, (ino, handle): (Ino, u64)) -> Result<fs::Attributes> {

@@ -30,10 +30,16 @@ impl MountedFs {
     ) -> Result<u64> {
         if options.mapped {
             self.mapped_writes.notify_one();
-            return self.write_buffered(file, offset, bytes, options, process).await;
+            let end = offset.saturating_add(bytes.len() as u64);
+            let written = self.write_buffered(file, offset, bytes, options, process).await;
+            self.pages.note_write_back(ino, end);
+            return written;
         }
         let is_direct = open::is_direct(handle);
         let range = FileRange::at(offset, bytes.len() as u64);
+        if !is_direct {
+            self.pages.drop_gap_before_write(ino, offset).await;
+        }
         let known = self.pages.note_write(ino, options);
         let extends_known_size = range.end() > known
             && self.sessions.fs.read().cached_size(ino_in(ino)).is_some_and(|size| size <= known);
@@ -43,21 +49,17 @@ impl MountedFs {
             self.write_buffered(file, offset, bytes, options, process).await?
         };
         assert!(at == offset || options.append, "only an append chooses its offset");
-        if at == offset && (extends_known_size || !is_direct) {
-            self.lookups.with(ino, |inode| {
-                if extends_known_size {
-                    inode.file.confirm_size(range.end());
-                }
-                if !is_direct {
-                    inode.file.note_buffered_write(range);
-                }
-            });
+        if at == offset && !is_direct {
+            self.lookups.with(ino, |inode| inode.file.note_buffered_write(range));
         }
         let _overshooting = match at < offset && is_direct {
             true => Some(Box::pin(self.pages.begin_overshoot(ino)).await),
             false => None,
         };
         self.pages.announce_write(ino, range, !is_direct).await;
+        if at == offset && extends_known_size {
+            self.lookups.with(ino, |inode| inode.file.confirm_size(range.end()));
+        }
         Ok(at)
     }
 
@@ -94,7 +96,7 @@ impl MountedFs {
             if options.mapped {
                 Box::pin(pages.drop_refused_stores(&self.world)).await;
             } else {
-                Box::pin(pages.drop_refused_write(&self.world)).await;
+                Box::pin(pages.drop_for_write(&self.world)).await;
             }
         }
         // Invalidate if the kernel cached an append at the wrong offset, or if a revocation skipped
@@ -108,7 +110,7 @@ impl MountedFs {
     }
 
     /// A write that bypasses the page cache. The kernel does not clear the setuid and setgid bits
-    /// or file capabilities for it. Returns the offset that was written.
+    /// for it. Returns the offset that was written.
     async fn write_direct(
         &self,
         file @ OpenFile { ino, handle }: OpenFile,
@@ -124,7 +126,9 @@ impl MountedFs {
         {
             return Ok(at);
         }
-        self.remove_privileges(ino, options.strip, process).await?;
+        if options.strip {
+            self.remove_set_id(ino, process).await?;
+        }
         let at = self.write_to_fs(file, offset, bytes, options).await?;
         // The kernel dropped the pages at `offset` before the request, but a read may have cached
         // them again.
@@ -137,20 +141,9 @@ impl MountedFs {
         Ok(at)
     }
 
-    /// Removes file capabilities, and with `strips` the setuid and setgid bits.
-    pub(super) async fn remove_privileges(
-        &self,
-        ino: Ino,
-        strips: bool,
-        process: Process,
-    ) -> Result<()> {
-        let mode_changed = if strips {
-            self.clear_set_id(ino, process).await?
-        } else {
-            let kill = |fs: Arc<Fs>| async move { fs.kill_privileges(ino_in(ino), false).await };
-            self.sessions.retry(&[ino], kill).await.map_err(error_out)?
-        };
-        if mode_changed {
+    /// Removes the setuid and setgid bits before a write that locks no page.
+    pub(super) async fn remove_set_id(&self, ino: Ino, process: Process) -> Result<()> {
+        if self.clear_set_id(ino, process).await? {
             // With its cached mode, the kernel would still execute the new contents as setuid.
             self.pages.invalidate_pages(ino, FileRange::ALL).await;
         }
@@ -211,7 +204,9 @@ impl MountedFs {
             fs.fsync(ino_in(ino)).await.map_err(error_out)?;
         }
         if extends {
-            self.pages.note_unconditional_size(ino, offset.saturating_add(length));
+            let end = offset.saturating_add(length);
+            self.pages.announce_extension(ino, end).await;
+            self.pages.note_unconditional_size(ino, end);
         }
         Ok(())
     }
@@ -256,7 +251,10 @@ impl MountedFs {
     ) -> Result<u64> {
         let sync = options.sync || self.synchronous;
         if options.mapped {
-            return self.sessions.write_mapped(file, offset, bytes, sync).await.map(|()| offset);
+            for (at, part) in self.pages.without_zeroed(ino, offset, &bytes) {
+                self.sessions.write_mapped(file, at, part, sync).await?;
+            }
+            return Ok(offset);
         }
         let bytes = &bytes;
         let write = |fs: Arc<Fs>| async move {

@@ -41,6 +41,13 @@ pub(crate) enum IoKind {
     MappedWrite,
 }
 
+impl IoKind {
+    /// Whether a program's `write` has sent the request.
+    pub(crate) const fn is_buffered_write(self) -> bool {
+        matches!(self, Self::Write | Self::SmallWrite)
+    }
+}
+
 /// Pages of a request in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PendingPages {
@@ -70,6 +77,8 @@ struct PendingIo {
     request: Option<u64>,
     /// The locked range, rounded out to whole pages.
     range: FileRange,
+    /// The range of the request itself.
+    bytes: FileRange,
     kind: IoKind,
     started: Time,
     /// A revocation skipped the range, so the request must invalidate it on completion.
@@ -117,9 +126,10 @@ impl InFlightIo {
         kind: IoKind,
     ) -> IoGuard {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        let range = FileRange::at(from, length).whole_pages(self.page_size);
+        let bytes = FileRange::at(from, length);
+        let range = bytes.whole_pages(self.page_size);
         let request = fuse::internal::current_call().map(|call| call.id);
-        let io = PendingIo { id, request, range, kind, started: now, deferred: false };
+        let io = PendingIo { id, request, range, bytes, kind, started: now, deferred: false };
         let key = IoKey { ino, id };
         let earlier = self.requests.lock().insert(key, io);
         assert!(earlier.is_none(), "two requests have the same number");
@@ -156,8 +166,8 @@ impl InFlightIo {
             .max()
     }
 
-    /// The only pages that each request on `ino` can have locked. The kernel unlocks each up-to-date
-    /// page of a write, and ends the WRITE at any other.
+    /// The pages of each READ on `ino`, and the last page of each WRITE. The kernel unlocks each up-to-date
+    /// folio of a write, and ends the WRITE at any other. So only the folio of that page can be locked.
     pub(crate) fn locked_pages(&self, ino: Ino) -> Vec<PendingPages> {
         let locked = |io: &PendingIo| {
             let end = io.range.end();
@@ -175,6 +185,19 @@ impl InFlightIo {
         let is_write = |io: &&PendingIo| io.request == Some(request) && io.kind != IoKind::Read;
         let id = Self::of_inode(&requests, ino).find(is_write)?.id;
         requests.remove(&IoKey { ino, id }).map(|io| io.range)
+    }
+
+    /// Whether `ino` has just one request, which no revocation has overlapped.
+    pub(crate) fn has_one_undisturbed(&self, ino: Ino) -> bool {
+        let requests = self.requests.lock();
+        let mut all = Self::of_inode(&requests, ino);
+        all.next().is_some_and(|io| !io.deferred) && all.next().is_none()
+    }
+
+    /// Whether a program's `write` to some of `bytes` is in flight.
+    pub(crate) fn has_buffered_write(&self, ino: Ino, bytes: FileRange) -> bool {
+        Self::of_inode(&self.requests.lock(), ino)
+            .any(|io| io.kind.is_buffered_write() && io.bytes.overlaps(bytes))
     }
 
     /// Whether an [`IoKind::MappedWrite`] to `ino` is in flight.

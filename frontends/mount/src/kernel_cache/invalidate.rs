@@ -1,6 +1,7 @@
 //! Implements [`fs::KernelCache`]: invalidates the kernel's caches when the file system gives up a
 //! lock.
 
+mod locked_folios;
 mod mappings;
 mod write_back;
 
@@ -75,6 +76,7 @@ impl Invalidator {
         self.lookups.with(ino, |inode| {
             inode.sharing.note_shared(self.world.clock.now());
             inode.has_long_attributes = false;
+            inode.file.lacks_attributes = true;
         });
         let pending = self.in_flight.overlapping(ino, FileRange::ALL);
         self.size_hints.send(&self.notifier, ino, size, &pending).await;

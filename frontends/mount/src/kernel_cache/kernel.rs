@@ -69,12 +69,20 @@ pub(crate) struct Abilities {
     pub(crate) detects_late_setattr_replies: bool,
     pub(crate) drops_before_writing: bool,
     pub(crate) waits_for_write_back: bool,
+    pub(crate) has_large_folios: bool,
     pub(crate) can_prune: bool,
     pub(crate) shows_all_callers: bool,
     /// Whether a path leads the daemon to its own mount now.
     pub(crate) has_path: bool,
     /// Whether requests name their callers as another PID namespace does.
     pub(crate) has_foreign_ids: bool,
+}
+
+impl Abilities {
+    /// The most bytes that the kernel locks, dirties and drops as one.
+    pub(crate) fn max_folio_bytes(self) -> u64 {
+        if self.has_large_folios { fuse::internal::MAX_FOLIO_BYTES } else { fuse::page_size() }
+    }
 }
 
 /// [Linux](linux), or a model of it. [`fuse::Notifier`] describes the notifications.
@@ -91,6 +99,9 @@ pub(crate) trait Connection: Send + Sync {
         what: Invalidation,
         timeout: Duration,
     ) -> Result<(), InvalidationTimeout>;
+
+    /// See [`Invalidation::is_blocked`].
+    fn is_blocked(&self, invalidation: &Invalidation) -> bool;
 
     async fn invalidate_names(
         &self,

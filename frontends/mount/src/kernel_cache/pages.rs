@@ -23,6 +23,7 @@ mod overshoot;
 mod read;
 mod size;
 pub(crate) mod size_hints;
+mod zeroing;
 
 pub(crate) use self::drop::Pages;
 

@@ -1,6 +1,8 @@
 //! Runs a mount against a model of the kernel, in virtual time, while another mount changes a file.
 
+mod folios;
 mod lost_locks;
+mod mappings;
 mod model;
 mod names;
 mod reuse;
@@ -18,6 +20,7 @@ use world::internal::testing::{sleep, test_world};
 use self::model::Model;
 use crate::{
     convert::ino_out,
+    kernel_cache::invalidate::Invalidator,
     lifecycle::{connect_caches, new_mounted_fs},
 };
 
@@ -26,6 +29,7 @@ const OWNER: fs::Caller = fs::Caller { uid: 7, gid: 7, umask: 0 };
 
 struct Machines {
     kernel: Arc<Model>,
+    invalidator: Arc<Invalidator>,
     other: Arc<Fs>,
     file: InodeNo,
     _locks: LocalLocks,
@@ -61,9 +65,9 @@ impl Machines {
             String::new(),
         );
         let kernel = Model::new(&mount, ino_out(file));
-        connect_caches(&mount, kernel.clone());
+        let invalidator = connect_caches(&mount, kernel.clone());
         kernel.resolve(NAME).await;
-        Self { kernel, other, file, _locks: locks }
+        Self { kernel, invalidator, other, file, _locks: locks }
     }
 
     async fn append_elsewhere(&self, length: u64) {
@@ -72,6 +76,11 @@ impl Machines {
 
     async fn truncate_elsewhere(&self, size: u64) {
         self.set_elsewhere(SetAttributes { size: Some(size), ..SetAttributes::default() }).await;
+    }
+
+    /// The file as the other mount reads it.
+    async fn contents(&self) -> Vec<u8> {
+        self.other.read(self.file, 0, u32::MAX.into()).await.unwrap().concat()
     }
 
     async fn set_elsewhere(&self, set: SetAttributes) {

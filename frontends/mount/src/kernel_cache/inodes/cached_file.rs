@@ -5,6 +5,9 @@
 //!
 //! - before the kernel learns a larger size, the invalid ranges below it are dropped;
 //! - before a READ is answered short, the kernel's size is lowered to its end.
+//!
+//! The kernel also zeroes cached bytes beyond its size. So before a READ returns data, the size is
+//! raised to the end of that data.
 
 use world::Time;
 
@@ -33,9 +36,17 @@ pub(crate) enum RangeState {
     Cached,
     /// An invalidation that has begun, or that follows a pending WRITE.
     Dropping,
+    /// As `Dropping`. The kernel has replaced data with zeros there, which must not be written back.
+    Zeroed,
     /// Only [`CachedFile::remove`]. The kernel may be about to zero the range, whichever page is
     /// cached then.
     Zeroing,
+}
+
+impl RangeState {
+    const fn is_dropping(self) -> bool {
+        matches!(self, Self::Dropping | Self::Zeroed)
+    }
 }
 
 /// The progress of an append that the kernel has placed beyond the end of the file.
@@ -51,6 +62,8 @@ struct UnappliedSize {
     size: u64,
     /// The caller has received the reply by this time.
     until: Time,
+    /// Whether the kernel takes this size even if its own is larger.
+    can_lower: bool,
 }
 
 /// Bounds of the kernel's size of a file, and the ranges that it must not read.
@@ -58,6 +71,9 @@ struct UnappliedSize {
 pub(crate) struct CachedFile {
     /// A size that the kernel has for certain, even if it has discarded replies.
     min_size: Option<u64>,
+    /// The lower bound before the first size hint since the last request under the inode's lock. The
+    /// call behind the next such request may have read that size.
+    raised_from: Option<u64>,
     /// A size that the kernel's does not exceed.
     max_size: u64,
     /// The largest size announced since [`CachedFile::begin_measurement`].
@@ -76,6 +92,8 @@ pub(crate) struct CachedFile {
     invalid: Vec<InvalidRange>,
     /// Whether a READ is lowering the kernel's size.
     pub(crate) is_lowering: bool,
+    /// Whether no reply has carried the attributes since a revocation dropped them.
+    pub(crate) lacks_attributes: bool,
 }
 
 impl CachedFile {
@@ -84,7 +102,7 @@ impl CachedFile {
         let save = |it: &InvalidRange| SavedRange {
             from: it.range.start(),
             to: it.range.end(),
-            is_dropping: it.state == RangeState::Dropping,
+            is_dropping: it.state.is_dropping(),
             is_zeroing: it.state == RangeState::Zeroing,
         };
         SavedInode {
@@ -107,6 +125,7 @@ impl CachedFile {
             unapplied: UnappliedSize {
                 size: saved.unapplied_size,
                 until: Time(saved.unapplied_until),
+                can_lower: true,
             },
             overshoot: saved.is_overshoot.then_some(Overshoot::Answered),
             blocks_write_back_until: Time(saved.blocks_write_back_until),
@@ -132,18 +151,65 @@ impl CachedFile {
         self.min_size = self.min_size.max(Some(size));
     }
 
+    /// Notes that a size hint has taken effect. A reply that is applied later can still undo it.
+    pub(crate) fn note_hint(&mut self, size: u64, now: Time) {
+        let known = self.min_size();
+        if size > known {
+            self.raised_from = Some(self.raised_from.map_or(known, |from| from.min(known)));
+        }
+        let UnappliedSize { size: replied, until, can_lower } = self.unapplied;
+        let may_be_undone =
+            can_lower && now < until && !InternalBug::LateSetattrIgnored.is_enabled();
+        self.confirm_size(if may_be_undone { size.min(replied) } else { size });
+    }
+
+    /// As [`Self::min_size`], without a direct write whose caller may not have received its reply.
+    pub(crate) fn applied_size(&self, now: Time) -> u64 {
+        let write = self.unapplied_write().filter(|(_, until)| now < *until);
+        write.map_or(u64::MAX, |(range, _)| range.start()).min(self.min_size())
+    }
+
+    /// The bytes that a buffered write at `offset` may have zeroed, because it had read the kernel's size
+    /// before a hint. Call this before [`Self::note_serialized_request`].
+    pub(crate) fn gap_before_write(&self, offset: u64) -> Option<FileRange> {
+        self.raised_from.filter(|from| *from < offset).map(|from| FileRange::new(from, offset))
+    }
+
+    /// Whether the kernel may be about to zero bytes before `end`, whatever a READ puts there.
+    pub(crate) fn may_zero_before(&self, end: u64) -> bool {
+        let is_cut = |it: &&InvalidRange| it.outlasts_reads || it.state == RangeState::Zeroing;
+        self.invalid.iter().filter(is_cut).any(|it| it.range.start() < end)
+    }
+
+    /// Whether a range that was added before `next` is in the state [`RangeState::Zeroing`].
+    pub(crate) fn is_zeroing(&self, next: RangeId) -> bool {
+        self.invalid.iter().any(|it| it.state == RangeState::Zeroing && it.id < next)
+    }
+
+    /// The ranges in the state [`RangeState::Zeroed`].
+    pub(crate) fn zeroed_ranges(&self) -> Vec<FileRange> {
+        self.invalid.iter().filter(|it| it.state == RangeState::Zeroed).map(|it| it.range).collect()
+    }
+
     /// Notes a size in a reply. The kernel takes the first one for certain, and may take any other.
     pub(crate) fn note_replied_size(&mut self, size: u64) {
         self.min_size = Some(self.min_size.map_or(size, |known| known.min(size)));
         self.is_unread = false;
+        self.lacks_attributes = false;
         self.raise(size);
     }
 
     /// Notes a size that the kernel takes even if the inode is invalidated before the caller runs.
     pub(crate) fn note_unconditional_size(&mut self, size: u64, now: Time) {
         self.raise(size);
-        self.unapplied = UnappliedSize { size, until: now + REPLY_DELAY };
+        self.unapplied = UnappliedSize { size, until: now + REPLY_DELAY, can_lower: false };
         self.undropped_bytes = 0;
+    }
+
+    /// As [`Self::note_unconditional_size`], for a reply with attributes, which can also lower the size.
+    pub(crate) fn note_unconditional_attributes(&mut self, size: u64, now: Time) {
+        self.note_unconditional_size(size, now);
+        self.unapplied.can_lower = true;
     }
 
     /// As [`Self::note_unconditional_size`], for the reply to a direct write.
@@ -178,7 +244,7 @@ impl CachedFile {
 
     /// The range of a direct write that a READ may block, and until when such a READ can begin.
     pub(crate) fn unapplied_write(&self) -> Option<(FileRange, Time)> {
-        let UnappliedSize { size, until } = self.unapplied;
+        let UnappliedSize { size, until, .. } = self.unapplied;
         let undropped = u64::from(self.undropped_bytes);
         assert!(undropped <= size, "a write begins before the file");
         (undropped > 0).then(|| (FileRange::new(size - undropped, size), until))
@@ -208,6 +274,7 @@ impl CachedFile {
         self.unapplied = UnappliedSize::default();
         self.undropped_bytes = 0;
         self.serialized_requests += 1;
+        self.raised_from = None;
         self.overshoot = None;
         self.blocks_write_back_until = Time::ZERO;
     }
@@ -254,7 +321,7 @@ impl CachedFile {
 
     /// Whether an invalidation of some pages has yet to finish.
     pub(crate) fn is_dropping(&self) -> bool {
-        self.invalid.iter().any(|it| it.state == RangeState::Dropping)
+        self.invalid.iter().any(|it| it.state.is_dropping())
     }
 
     pub(crate) fn add(&mut self, id: RangeId, range: FileRange, state: RangeState) {

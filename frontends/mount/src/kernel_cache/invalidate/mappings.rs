@@ -12,7 +12,7 @@ use std::{pin::pin, sync::atomic::Ordering, time::Duration};
 use fuse::{Ino, Invalidation};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 
-use super::Invalidator;
+use super::{Invalidator, locked_folios::CHECKS_UNTIL_BLOCKED};
 use crate::kernel_cache::{
     in_flight::{IoKind, PendingPages, unlocked_ranges},
     range::FileRange,
@@ -20,12 +20,10 @@ use crate::kernel_cache::{
 
 /// How often a notification that has not returned is examined.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
-/// A notification counts as blocked if it sleeps at this many checks in a row.
-pub(super) const CHECKS_UNTIL_BLOCKED: u32 = 3;
 
 impl Invalidator {
     /// Returns when no page of `ino` that was cached at the time of the call can be read.
-    pub(super) async fn drop_mapped_pages(&self, ino: Ino) {
+    pub(crate) async fn drop_mapped_pages(&self, ino: Ino) {
         // This waits for the replies that were computed under the lease.
         self.run_until_done(self.notify(ino, Invalidation::attributes())).await;
         let mut rounds = FuturesUnordered::new();
@@ -35,6 +33,7 @@ impl Invalidator {
             }
             let locked = self.in_flight.locked_pages(ino);
             let known = locked.iter().map(|it| it.id).max();
+            let locked = self.run_until_done(self.find_locked_folios(ino, locked)).await;
             let to_invalidation = |it: FileRange| Invalidation::exact_pages(it.start(), it.end());
             let parts: Vec<_> = unlocked_ranges(&locked).into_iter().map(to_invalidation).collect();
             rounds.push(self.run_round(ino, parts.clone(), locked));
@@ -46,13 +45,13 @@ impl Invalidator {
         }
     }
 
-    /// Invalidates `parts`, and then the last page of each WRITE among `locked`.
+    /// Invalidates `parts`, and then the last page of each write-back among `locked`.
     async fn run_round(&self, ino: Ino, parts: Vec<Invalidation>, locked: Vec<PendingPages>) {
         for part in parts {
             self.notify(ino, part).await;
         }
         for PendingPages { kind, range, .. } in locked {
-            if kind == IoKind::Read {
+            if kind != IoKind::MappedWrite {
                 continue;
             }
             let page = Invalidation::exact_pages(range.start(), range.end());
@@ -74,7 +73,7 @@ impl Invalidator {
         loop {
             self.world.clock.sleep(CHECK_INTERVAL).await;
             self.notifier.fail_io_if_saturated();
-            let is_blocked = parts.iter().any(Invalidation::is_blocked);
+            let is_blocked = parts.iter().any(|part| self.notifier.is_blocked(part));
             blocked_checks = if is_blocked { blocked_checks + 1 } else { 0 };
             if blocked_checks < CHECKS_UNTIL_BLOCKED {
                 continue;
@@ -95,11 +94,14 @@ impl Invalidator {
         }
     }
 
-    /// Waits for a notification that can be delayed only by a lack of threads.
-    async fn run_until_done(&self, notified: impl Future<Output = ()>) {
+    /// Waits for notifications that can be delayed only by a lack of threads.
+    async fn run_until_done<T>(&self, notified: impl Future<Output = T>) -> T {
         let mut notified = pin!(notified);
-        while self.world.until(self.next_check(), &mut notified).await.is_err() {
-            self.notifier.fail_io_if_saturated();
+        loop {
+            match self.world.until(self.next_check(), &mut notified).await {
+                Ok(result) => return result,
+                Err(_) => self.notifier.fail_io_if_saturated(),
+            }
         }
     }
 

@@ -3,16 +3,15 @@
 //! An invalidation writes dirty pages back, but a revocation does not always wait for all of that: it
 //! defers an invalidation that is stuck behind a request, and older kernels write back copies.
 
-use std::{pin::pin, time::Duration};
+use std::time::Duration;
 
 use fuse::{Ino, Invalidation};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 
-use super::{BLOCKED_IO_THRESHOLD, Invalidator, mappings::CHECKS_UNTIL_BLOCKED};
+use super::{BLOCKED_IO_THRESHOLD, Invalidator};
 use crate::kernel_cache::{
-    in_flight::{IoKind, PendingPages, unlocked_ranges},
+    in_flight::{PendingPages, unlocked_ranges},
     kernel::invalidate_fully,
-    range::FileRange,
 };
 
 /// The polling interval while waiting for the kernel's write-back.
@@ -35,33 +34,9 @@ impl Invalidator {
     }
 
     async fn run_pass(&self, ino: Ino, skipped: Vec<PendingPages>) {
-        for range in unlocked_ranges(&skipped) {
+        for range in unlocked_ranges(&self.find_locked_folios(ino, skipped).await) {
             let pages = Invalidation::exact_pages(range.start(), range.end());
             invalidate_fully(&self.notifier, ino, pages, self.timeout).await;
-        }
-        for PendingPages { kind, range, .. } in skipped {
-            if kind != IoKind::Read {
-                self.invalidate_unless_locked(ino, range).await;
-            }
-        }
-    }
-
-    /// The last page of a write is either locked and empty, or unlocked and perhaps dirty. Only the
-    /// notification can tell: it then sleeps for the lock, or for the page's WRITE.
-    async fn invalidate_unless_locked(&self, ino: Ino, range: FileRange) {
-        let page = Invalidation::exact_pages(range.start(), range.end());
-        let mut invalidated =
-            pin!(invalidate_fully(&self.notifier, ino, page.clone(), self.timeout));
-        let mut blocked_checks = 0;
-        while blocked_checks < CHECKS_UNTIL_BLOCKED {
-            let next_check = self.world.clock.now() + WRITE_BACK_POLL_INTERVAL;
-            if self.world.until(next_check, &mut invalidated).await.is_ok() {
-                return;
-            }
-            let is_asleep = page.is_blocked();
-            self.notifier.wait_for_queued_requests().await;
-            let is_locked = is_asleep && !self.in_flight.has_mapped_write(ino);
-            blocked_checks = if is_locked { blocked_checks + 1 } else { 0 };
         }
     }
 

@@ -35,6 +35,7 @@ pub(crate) struct Linux {
     aliases: FileAliases,
     number: Option<u32>,
     shows_all_callers: bool,
+    has_large_folios: bool,
 }
 
 impl Linux {
@@ -46,6 +47,7 @@ impl Linux {
             aliases: FileAliases::default(),
             number: session.connection(),
             shows_all_callers: internal::can_inspect_all(),
+            has_large_folios: internal::has_large_folios(),
         }
     }
 }
@@ -58,6 +60,7 @@ impl Connection for Linux {
             detects_late_setattr_replies: self.notifier.detects_late_setattr_replies(),
             drops_before_writing: self.notifier.drops_pages_before_direct_write(),
             waits_for_write_back: self.notifier.waits_for_write_back(),
+            has_large_folios: self.has_large_folios,
             can_prune: self.notifier.can_prune(),
             shows_all_callers: self.shows_all_callers,
             has_path: self.walkers.reach_mount(),
@@ -76,6 +79,10 @@ impl Connection for Linux {
         timeout: Duration,
     ) -> Result<(), InvalidationTimeout> {
         self.notifier.invalidate(ino, what, timeout).await
+    }
+
+    fn is_blocked(&self, invalidation: &Invalidation) -> bool {
+        invalidation.is_blocked()
     }
 
     async fn invalidate_names(

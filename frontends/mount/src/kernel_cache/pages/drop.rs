@@ -57,27 +57,28 @@ impl Pages {
         self.send(invalidation)
     }
 
-    /// Starts to drop the pages of a failed write. Mappings send no GETATTR, so the reply should await
-    /// the result. That does not wait for a page that the write has locked, which nobody can read.
-    pub(crate) fn drop_refused_write(self, world: &World) -> impl Future<Output = ()> {
+    /// Starts to drop the pages that a write has made invalid. Mappings send no GETATTR, so the reply should
+    /// await the result. That does not wait for a page that the write has locked, which nobody can read.
+    pub(crate) fn drop_for_write(self, world: &World) -> impl Future<Output = ()> {
         self.lookups.add_invalid(self.ino, self.range, RangeState::Dropping);
         let invalidation = Invalidation::exact_pages(self.range.start(), self.range.end());
+        let notifier = self.notifier.clone();
         let sent = self.send(invalidation.clone());
         let (running, mut done) = oneshot::channel::<()>();
-        world.spawn("drop refused write", async move {
+        world.spawn("drop pages of a write", async move {
             sent.await;
             drop(running);
         });
         async move {
             while world.until(world.clock.now() + CHECK_INTERVAL, &mut done).await.is_err() {
-                if invalidation.is_blocked() {
+                if notifier.as_ref().is_some_and(|it| it.is_blocked(&invalidation)) {
                     return;
                 }
             }
         }
     }
 
-    /// As [`Self::drop_refused_write`], for the write-back of a mapping. The kernel keeps those pages
+    /// As [`Self::drop_for_write`], for the write-back of a mapping. The kernel keeps those pages
     /// until the reply, and keeps the attributes that a `read` needs.
     pub(crate) async fn drop_refused_stores(self, world: &World) {
         self.lookups.add_invalid(self.ino, self.range, RangeState::Dropping);
@@ -85,6 +86,12 @@ impl Pages {
             invalidate_fully(notifier, self.ino, Invalidation::attributes(), self.timeout).await;
         }
         world.spawn("drop refused stores", self.invalidate());
+    }
+
+    /// Drops the pages in the background. They are in `state` until then.
+    pub(super) fn drop_soon(self, world: &World, state: RangeState) {
+        self.lookups.add_invalid(self.ino, self.range, state);
+        world.spawn("drop invalid range", self.invalidate());
     }
 
     /// Sends the file's size, and then `invalidation`.

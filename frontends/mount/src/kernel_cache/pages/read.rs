@@ -1,6 +1,7 @@
 //! Reads. A READ for the page cache is answered short only once the kernel's size ends there too,
 //! because the kernel would return its padding as data. The kernel lowers its size at a short READ
-//! by itself, but not if an invalidation or a write overlaps that READ.
+//! by itself, but not if an invalidation or a write overlaps that READ. Nor does a READ return data
+//! beyond the kernel's size, where the kernel would zero it.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -16,6 +17,7 @@ use crate::{
     descriptors::{DIRECT, OpenFile},
     kernel_cache::{
         in_flight::IoKind,
+        inodes::cached_file::RangeId,
         kernel::{Measurement, SizeProbe},
         range::FileRange,
         timing::MAX_LOWERING_ATTEMPTS,
@@ -72,15 +74,18 @@ impl PageCache {
         process: Process,
     ) -> Result<Vec<Bytes>> {
         let now = self.world.clock.now();
+        let arrival = self.lookups.next_range();
         let _in_flight = self.in_flight.begin(now, ino, range.start(), range.len(), IoKind::Read);
         self.lookups.note_read(ino, range);
         let read = async {
             let buffers = self.sessions.read(file, range.start(), range.len()).await?;
             let end = range.start() + total_length(&buffers);
-            if self.try_pad(ino, FileRange::new(end, range.end()))? {
+            if !self.exceeds_size(ino, FileRange::new(range.start(), end))
+                && self.try_pad(ino, FileRange::new(end, range.end()))?
+            {
                 return Ok(buffers);
             }
-            Box::pin(self.read_after_lowering(file, range, process)).await
+            Box::pin(self.read_after_resizing(file, range, process, arrival)).await
         };
         let read = read.await;
         let ended = self.world.clock.now();
@@ -104,28 +109,64 @@ impl PageCache {
         {
             Some(page) if page >= padding.end() => Ok(false),
             // This READ blocks the write. It has several pages, so it is read-ahead and is repeated.
-            Some(page) if page > padding.start() => Err(Errno::IO),
+            Some(page) if page > padding.start() && self.has_small_folios() => Err(Errno::IO),
             _ => Ok(self.lookups.try_pad(ino, padding)),
         }
     }
 
-    /// Repeats a short read until the kernel's size cannot be beyond its end.
-    async fn read_after_lowering(
+    /// With large folios, any READ may be one that a program waits for. Those kernels raise the size
+    /// before a write waits for a page, so the READ can wait instead.
+    fn has_small_folios(&self) -> bool {
+        !self.kernel.abilities().has_large_folios || InternalBug::LargeFolioReadFails.is_enabled()
+    }
+
+    /// Reads `range`, and raises the kernel's size until it covers the data. The lock may move during a
+    /// hint, so a new read follows each. Also returns whether the size covers the data.
+    async fn read_within_size(
+        &self,
+        file @ OpenFile { ino, .. }: OpenFile,
+        range: FileRange,
+        arrival: RangeId,
+    ) -> Result<(Vec<Bytes>, bool)> {
+        let mut hinted = Some(0);
+        loop {
+            let buffers = self.sessions.read(file, range.start(), range.len()).await?;
+            let data = FileRange::at(range.start(), total_length(&buffers));
+            let is_covered = hinted >= Some(data.end()) || !self.exceeds_size(ino, data);
+            if is_covered || hinted.is_none() {
+                return Ok((buffers, is_covered));
+            }
+            hinted = self.raise_size_for_read(ino, data, arrival).await;
+        }
+    }
+
+    /// Repeats a read until the kernel's size covers its data, and none of its padding.
+    async fn read_after_resizing(
         &self,
         file @ OpenFile { ino, .. }: OpenFile,
         range: FileRange,
         process: Process,
+        arrival: RangeId,
     ) -> Result<Vec<Bytes>> {
         let (clock, mut lowering) = (&self.world.clock, None);
         for attempt in 0..MAX_LOWERING_ATTEMPTS {
-            lowering = lowering.or_else(|| Lowering::begin(self, ino, process));
+            // The first attempt may only have to raise the size, which delays no write.
+            if attempt > 0 {
+                lowering = lowering.or_else(|| Lowering::begin(self, ino, process));
+            }
             if lowering.is_some() {
                 self.lookups.with(ino, |inode| inode.file.begin_measurement(clock.now()));
             }
-            let buffers = self.sessions.read(file, range.start(), range.len()).await?;
+            let (buffers, is_covered) = self.read_within_size(file, range, arrival).await?;
             let end = range.start() + total_length(&buffers);
             if self.try_pad(ino, FileRange::new(end, range.end()))? {
+                if !is_covered {
+                    self.drop_unsized_data(ino, range);
+                }
                 return Ok(buffers);
+            }
+            if attempt == 0 {
+                continue;
             }
             let is_lowered = || self.lookups.with(ino, |inode| inode.file.max_size()) <= Some(end);
             let was_lowered = is_lowered();
@@ -152,12 +193,25 @@ impl PageCache {
             Measurement::Blocked => return,
             _ => return self.assume_lowered(ino, end),
         };
+        if size > end && self.is_lowered_by_reply(ino) {
+            return self.assume_lowered(ino, end);
+        }
         self.lookups.with(ino, |inode| inode.file.finish_measurement(end.max(size)));
         if size > end && !lowering.is_refreshing(attempt) {
             let (running, done) = oneshot::channel();
             probe.refresh(running);
             lowering.refresh = Some((done, attempt));
         }
+    }
+
+    /// Whether to leave the lowering to the READ's own reply, because nothing has overlapped the READ. A
+    /// refresh would zero the rest of the last page only after that reply, when the program that has
+    /// mapped the file may already have put data there.
+    fn is_lowered_by_reply(&self, ino: Ino) -> bool {
+        self.lookups.with(ino, |inode| inode.file.lacks_attributes) == Some(true)
+            && self.in_flight.has_one_undisturbed(ino)
+            && self.may_be_dirty(ino)
+            && !InternalBug::FaultRefreshesSize.is_enabled()
     }
 
     /// As [`PageCache::announce`], for a GETATTR that a lowering READ may be waiting for. If the

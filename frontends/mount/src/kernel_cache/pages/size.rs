@@ -46,7 +46,12 @@ impl PageCache {
     /// As [`PageCache::announce`], for a reply that the kernel never discards.
     pub(crate) async fn announce_unconditional(&self, entry: &mut fs::Entry) {
         self.announce(entry).await;
-        self.note_unconditional_size(ino_out(entry.attributes.ino), entry.attributes.size);
+        self.note_unconditional_attributes(&entry.attributes);
+    }
+
+    pub(crate) fn note_unconditional_attributes(&self, attributes: &fs::Attributes) {
+        let (ino, now) = (ino_out(attributes.ino), self.world.clock.now());
+        self.lookups.with(ino, |it| it.file.note_unconditional_attributes(attributes.size, now));
     }
 
     pub(crate) async fn announce_listing(&self, listing: &mut [fs::DirEntry]) {
@@ -114,10 +119,11 @@ impl PageCache {
         }
     }
 
-    /// After it has taken a smaller size, the kernel waits for the last page and zeroes its rest. If a
-    /// READ has locked that page, the file may have grown again by then.
+    /// After it has taken a smaller size, the kernel waits for the last folio and zeroes its rest. If a
+    /// READ has locked that folio, the file may have grown again by then.
     fn delay_growth(&self, ino: Ino, size: u64) {
-        let rest = FileRange::new(size, size.next_multiple_of(fuse::page_size()));
+        let folio_bytes = self.kernel.abilities().max_folio_bytes();
+        let rest = FileRange::new(size, size.next_multiple_of(folio_bytes));
         let pending = self.in_flight.overlapping(ino, rest);
         if rest.is_empty() {
             return;
@@ -169,7 +175,8 @@ impl PageCache {
         // The size takes effect before the hint blocks on a page.
         let avoided = if has_unlocked_page(&locked) { &locked[..] } else { &[] };
         if let Some(sent) = self.size_hints.send(&notifier, ino, &current, avoided).await {
-            self.lookups.with(ino, |inode| inode.file.confirm_size(sent.min(size)));
+            let now = self.world.clock.now();
+            self.lookups.with(ino, |inode| inode.file.note_hint(sent.min(size), now));
         }
         self.drop_invalid_ranges(ino, size).await;
     }

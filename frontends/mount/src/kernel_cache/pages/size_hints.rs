@@ -18,6 +18,8 @@ use crate::{
 
 /// How often to check whether a hint is blocked on a page. The kernel has applied the size then.
 const CHECK_INTERVAL: Duration = fs::MAX_IO_PAUSE.saturating_mul(2);
+/// The same for a hint that is expected to block, because its own READ has locked the page.
+const EXPECTED_BLOCK_INTERVAL: Duration = Duration::from_millis(1);
 
 pub(crate) struct SizeHints {
     lookups: Arc<LookupCounts>,
@@ -44,6 +46,25 @@ impl SizeHints {
         let bytes = self.lookups.with(ino, |inode| inode.file.announce(size))?;
         let free_page = unlocked_page(bytes, locked, fuse::page_size())?;
         notifier.send_size_hint(ino, SizeHint { bytes, free_page }, CHECK_INTERVAL).await;
+        Some(bytes)
+    }
+
+    /// As [`Self::send`], but does not stop before `filled`, and may block on a locked page. The kernel
+    /// must have no valid page between its size and `filled`.
+    pub(crate) async fn send_past_locked_pages(
+        &self,
+        notifier: &Notifier,
+        ino: Ino,
+        size: fs::CurrentSize<'_>,
+        filled: u64,
+        locked: &[PendingPages],
+    ) -> Option<u64> {
+        let _in_flight = self.in_flight.read().await;
+        let size = size().filter(|_| !InternalBug::NoSizeHint.is_enabled())?;
+        let bytes = self.lookups.with(ino, |it| it.file.announce(size))?.max(filled.min(size));
+        let page = |locked| unlocked_page(bytes, locked, fuse::page_size());
+        let hint = SizeHint { bytes, free_page: page(locked).or_else(|| page(&[]))? };
+        notifier.send_size_hint(ino, hint, EXPECTED_BLOCK_INTERVAL).await;
         Some(bytes)
     }
 

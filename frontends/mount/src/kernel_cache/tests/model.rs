@@ -1,18 +1,20 @@
 //! A model of how Linux caches one directory and one file of a FUSE mount. It has the behaviours
-//! that `docs/internals/kernel-caches.md` lists, apart from mappings and the directory's lock.
+//! that `docs/internals/kernel-caches.md` lists, apart from the directory's lock.
 
 mod connection;
+mod folios;
+mod writes;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, Weak, atomic::AtomicBool},
     time::Duration,
 };
 
 use bytes::Bytes;
 use fuse::{
     Attributes, Caller, Errno, FileSystem as _, Found, Ino, OpenFlags, Process, Result,
-    SetAttributes, WriteOptions, page_size,
+    SetAttributes, page_size,
 };
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -39,9 +41,19 @@ pub(super) struct Cache {
     /// Advances with each reply, write and invalidation. A reply to an earlier request is discarded.
     version: u64,
     pub(super) valid_until: Time,
-    /// By offset.
-    pages: BTreeMap<u64, Vec<u8>>,
+    /// Whether a call is extending the file. Other replies then change no size.
+    is_size_unstable: bool,
+    /// Each folio has 2^`folio_order` pages.
+    pub(super) folio_order: u32,
+    /// The folios that are up to date. They and the following sets go by offset.
+    folios: BTreeMap<u64, Vec<u8>>,
     locked: BTreeSet<u64>,
+    dirty: BTreeSet<u64>,
+    under_write_back: BTreeSet<u64>,
+    /// The handle that write-back uses.
+    mapped_handle: u64,
+    /// The invalidations that are waiting for a folio, by their flag [`fuse::Invalidation::started`].
+    blocked: Vec<Arc<AtomicBool>>,
     directory_valid_until: Time,
     names: BTreeMap<Vec<u8>, (Option<Ino>, Time)>,
     /// Whether a `read` could ever have returned a zero. Nobody writes one.
@@ -71,15 +83,17 @@ impl Cache {
         self.valid_until = Time::ZERO;
     }
 
-    fn visible<'a>(&self, offset: u64, page: &'a [u8]) -> &'a [u8] {
-        &page[..self.size.saturating_sub(offset).min(page_size()) as usize]
+    fn visible<'a>(&self, offset: u64, folio: &'a [u8]) -> &'a [u8] {
+        &folio[..self.size.saturating_sub(offset).min(folio.len() as u64) as usize]
     }
 }
 
 pub(super) struct Model {
+    this: Weak<Self>,
     pub(super) mount: Arc<MountedFs>,
     pub(super) ino: Ino,
     cache: Mutex<Cache>,
+    /// Signalled when a folio is unlocked, or its write-back ends.
     unlocked: Notify,
     /// Held from the check of a SETATTR until its reply is applied.
     inode_lock: tokio::sync::Mutex<()>,
@@ -95,7 +109,8 @@ fn process(uid: u32) -> Process {
 
 impl Model {
     pub(super) fn new(mount: &Arc<MountedFs>, ino: Ino) -> Arc<Self> {
-        Arc::new(Self {
+        Arc::new_cyclic(|this| Self {
+            this: this.clone(),
             mount: mount.clone(),
             ino,
             cache: Mutex::default(),
@@ -109,36 +124,22 @@ impl Model {
         let cache = &mut *self.cache.lock();
         let result = apply(cache);
         cache.has_exposed_zeros |=
-            cache.pages.iter().any(|(at, page)| cache.visible(*at, page).contains(&0));
+            cache.folios.iter().any(|(at, folio)| cache.visible(*at, folio).contains(&0));
         result
+    }
+
+    pub(super) fn folio_bytes(&self) -> u64 {
+        page_size() << self.step(|it| it.folio_order)
     }
 
     pub(super) fn now(&self) -> Time {
         self.mount.world.clock.now()
     }
 
-    async fn wait_for_page(&self, offset: u64) {
-        while self.step(|it| it.locked.contains(&offset)) {
-            self.unlocked.notified().await;
-        }
-    }
-
-    /// Drops the pages in order, and waits for each that is locked.
-    async fn drop_pages(&self, range: FileRange) {
-        let mut rest = range.whole_pages(page_size()).start()..range.end();
-        while let Some(offset) = self.step(|it| {
-            it.pages.keys().chain(&it.locked).copied().filter(|at| rest.contains(at)).min()
-        }) {
-            self.wait_for_page(offset).await;
-            self.step(|it| it.pages.remove(&offset));
-            rest.start = offset + 1;
-        }
-    }
-
     /// Applies the reply to a request that began at `version`.
     async fn apply(&self, version: u64, (new, lifetime): (Attributes, Duration)) {
         let is_resized = self.step(|it| {
-            it.version == version && {
+            it.version == version && !it.is_size_unstable && {
                 it.version += 1;
                 it.valid_until = self.now() + lifetime;
                 it.uid = new.uid;
@@ -148,13 +149,13 @@ impl Model {
         if !is_resized {
             return;
         }
-        let kept = new.size % page_size();
+        let kept = new.size % self.folio_bytes();
         let last = new.size - kept;
         if kept > 0 && self.step(|it| it.locked.contains(&last)) {
-            self.wait_for_page(last).await;
+            self.wait_for_folio(last).await;
             pause(self.step(|it| it.stall_before_zeroing)).await;
         }
-        self.step(|it| it.pages.get_mut(&last).map(|page| page[kept as usize..].fill(0)));
+        self.step(|it| it.folios.get_mut(&last).map(|folio| folio[kept as usize..].fill(0)));
         self.drop_pages(FileRange::ALL).await;
     }
 
@@ -201,12 +202,13 @@ impl Model {
         }
         pause(stalls.before_request).await;
         let set = SetAttributes { mode: Some(0o4777), ..SetAttributes::default() };
-        self.set_attributes(uid, set).await
+        self.set_attributes(uid, set, stalls).await
     }
 
     /// The kernel never discards this reply.
-    async fn set_attributes(&self, uid: u32, set: SetAttributes) -> Result<()> {
+    async fn set_attributes(&self, uid: u32, set: SetAttributes, stalls: Stalls) -> Result<()> {
         let reply = self.mount.setattr_by(self.ino, process(uid), set, false).await?;
+        pause(stalls.after_reply).await;
         self.apply(self.step(|it| it.version), reply).await;
         Ok(())
     }
@@ -219,70 +221,11 @@ impl Model {
         opened.handle
     }
 
-    /// Reads the whole file through the page cache, and returns the number of bytes.
-    pub(super) async fn read(&self, handle: u64, stalls: Stalls) -> u64 {
-        if self.step(|it| it.valid_until) <= self.now() {
-            self.fetch(Some(handle), Process::UNKNOWN, stalls).await;
-        }
-        let mut offset = 0;
-        while offset % page_size() == 0 && offset < self.step(|it| it.size) {
-            let page = self.page(handle, offset, stalls).await;
-            pause(stalls.with_page).await;
-            let copied = self.step(|it| it.visible(offset, &page));
-            self.step(|it| it.has_exposed_zeros |= copied.contains(&0));
-            offset += copied.len() as u64;
-        }
-        offset
-    }
-
-    async fn page(&self, handle: u64, offset: u64, stalls: Stalls) -> Vec<u8> {
-        self.wait_for_page(offset).await;
-        if let Some(page) = self.step(|it| it.pages.get(&offset).cloned()) {
-            return page;
-        }
-        self.step(|it| it.locked.insert(offset));
-        let version = self.step(|it| it.version);
-        pause(stalls.before_fill).await;
-        let read = self.mount.read_into_cache(
-            self.ino,
-            handle,
-            offset,
-            page_size() as u32,
-            Process::UNKNOWN,
-        );
-        let mut page = read.await.unwrap().concat();
-        self.step(|it| {
-            let end = offset + page.len() as u64;
-            if end < it.size.min(offset + page_size()) && it.version == version {
-                it.version += 1;
-                it.size = end;
-            }
-            page.resize(page_size() as usize, 0);
-            it.pages.insert(offset, page.clone());
-            it.locked.remove(&offset);
-        });
-        self.unlocked.notify_waiters();
-        page
-    }
-
-    /// A direct append. It raises the size to the end that the kernel had assumed.
-    pub(super) async fn append(&self, handle: u64, length: u64, stalls: Stalls) {
-        let offset = self.step(|it| it.size);
-        let end = offset + length;
-        let dropped = if self.step(|it| it.writes_drop_pages) {
-            FileRange::new(offset, end)
-        } else {
-            FileRange::EMPTY
-        };
-        self.drop_pages(dropped).await;
-        pause(stalls.before_request).await;
-        let options = WriteOptions { append: true, ..WriteOptions::default() };
-        self.mount.write(self.ino, handle, offset, data(length), options).await.unwrap();
-        pause(stalls.after_reply).await;
-        self.drop_pages(dropped).await;
-        self.step(|it| {
-            it.expire();
-            it.size = it.size.max(end);
-        });
+    /// Opens the file for reading and writing, and so for mappings.
+    pub(super) async fn open_mapped(&self) -> u64 {
+        let flags = OpenFlags { read: true, write: true, ..OpenFlags::default() };
+        let handle = self.mount.open(self.ino, flags).await.unwrap().handle;
+        self.step(|it| it.mapped_handle = handle);
+        handle
     }
 }

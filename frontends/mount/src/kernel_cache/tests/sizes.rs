@@ -1,27 +1,32 @@
 //! One schedule for each rule about sizes, in their order, and then random ones.
 
+use std::time::Duration;
+
 use fuse::page_size;
 use tokio::join;
 use world::internal::testing::{test_world, virtual_time};
 
-use super::{Machines, after, model::Stalls, pause};
+use super::{Machines, after, folios::LARGE_ORDER, model::Stalls, pause};
 use crate::kernel_cache::kernel::Connection as _;
 
 pub(super) const PROMPT: Stalls =
     Stalls { before_request: 0, after_reply: 0, before_fill: 0, with_page: 0 };
 
-/// Runs `schedule` with a handle for reading and one for appending, on both kinds of kernel. No zero
+/// Runs `schedule` with a handle for reading and one for appending, on each kind of kernel. No zero
 /// may be visible at any moment, and a later read must find the whole file.
-async fn check(size: u64, schedule: impl AsyncFn(&Machines, u64, u64)) {
-    for (writes_drop_pages, lends) in [(false, false), (false, true), (true, false), (true, true)] {
-        let it = Machines::with_file(size, lends).await;
-        it.kernel.step(|cache| cache.writes_drop_pages = writes_drop_pages);
+pub(super) async fn check(size: u64, schedule: impl AsyncFn(&Machines, u64, u64)) {
+    for kind in 0..8 {
+        let it = Machines::with_file(size, kind & 1 != 0).await;
+        it.kernel.step(|cache| {
+            cache.writes_drop_pages = kind & 2 != 0;
+            cache.folio_order = if kind & 4 == 0 { 0 } else { LARGE_ORDER };
+        });
         let reader = it.kernel.open(false).await;
         schedule(&it, reader, it.kernel.open(true).await).await;
         pause(1000).await;
         let size = it.other.getattr(it.file).await.unwrap().attributes.size;
         assert_eq!(it.kernel.read(reader, PROMPT).await, size);
-        assert!(!it.kernel.step(|cache| cache.has_exposed_zeros), "{writes_drop_pages}, {lends}");
+        assert!(!it.kernel.step(|cache| cache.has_exposed_zeros), "kernel {kind:03b}");
     }
 }
 
@@ -125,6 +130,8 @@ async fn refresh_raises_no_size_past_an_invalid_range() {
             pause(10).await;
             it.kernel.step(|cache| cache.blocked_measurements = 0);
             after(10, it.append_elsewhere(50)).await;
+            // Otherwise the mount would drop the page before the kernel zeroes it.
+            it.kernel.step(|cache| cache.next_invalidation_takes = Duration::from_millis(100));
         };
         let read = it.kernel.read(reader, Stalls { after_reply: 5, ..PROMPT });
         let discard = async { it.kernel.expire_attributes(it.kernel.ino) };

@@ -12,6 +12,7 @@ use fuse::{
     Ino, Invalidation, InvalidationTimeout, Process, SetAttributes, SetTime, SizeHint, StaleName,
     internal::{Credentials, WalkedInode, invalidated_pages},
 };
+use futures_util::FutureExt as _;
 use tokio::sync::{oneshot, watch};
 use world::{Time, Wall};
 
@@ -27,8 +28,12 @@ const BLOCKED_AFTER: Duration = Duration::from_millis(45);
 #[async_trait]
 impl Connection for Model {
     fn abilities(&self) -> Abilities {
-        let drops_before_writing = self.step(|it| it.writes_drop_pages);
-        Abilities { drops_before_writing, waits_for_write_back: true, ..Abilities::default() }
+        self.step(|it| Abilities {
+            drops_before_writing: it.writes_drop_pages,
+            waits_for_write_back: true,
+            has_large_folios: it.folio_order > 0,
+            ..Abilities::default()
+        })
     }
 
     fn can_end_long_lifetimes(&self) -> bool {
@@ -53,9 +58,25 @@ impl Connection for Model {
             return Err(InvalidationTimeout(ino));
         }
         if let Some((from, to)) = invalidated_pages(&what).filter(|_| ino == self.ino) {
-            self.drop_pages(FileRange::new(from, to)).await;
+            // A notification goes on when the mount stops waiting for it.
+            let (kernel, (running, done)) =
+                (self.this.upgrade().unwrap(), oneshot::channel::<()>());
+            let mut dropped = Box::pin(async move {
+                kernel.step(|it| it.blocked.push(what.started()));
+                kernel.drop_pages(FileRange::new(from, to)).await;
+                kernel.step(|it| it.blocked.retain(|flag| !Arc::ptr_eq(flag, &what.started())));
+                drop(running);
+            });
+            if (&mut dropped).now_or_never().is_none() {
+                self.mount.world.spawn("notification", dropped);
+                done.await.unwrap_err();
+            }
         }
         Ok(())
+    }
+
+    fn is_blocked(&self, what: &Invalidation) -> bool {
+        self.step(|it| it.blocked.iter().any(|flag| Arc::ptr_eq(flag, &what.started())))
     }
 
     async fn invalidate_names(
@@ -76,13 +97,15 @@ impl Connection for Model {
         });
     }
 
-    async fn send_size_hint(&self, _: Ino, size: SizeHint, _: Duration) {
+    async fn send_size_hint(&self, _: Ino, size: SizeHint, timeout: Duration) {
         self.step(|it| {
             if size.bytes > it.size {
                 it.expire();
                 it.size = size.bytes;
             }
         });
+        let folio = size.free_page - size.free_page % self.folio_bytes();
+        let _ = self.mount.world.until(self.now() + timeout, self.wait_for_folio(folio)).await;
     }
 
     async fn prune(&self, _: Vec<Ino>) {}
@@ -119,7 +142,7 @@ impl Connection for Model {
             }
         };
         let set = SetAttributes { atime: Some(SetTime::At(atime)), ..SetAttributes::default() };
-        self.set_attributes(DAEMON, set).await.is_ok()
+        self.set_attributes(DAEMON, set, Stalls::default()).await.is_ok()
     }
 
     fn take_alias(&self, _: &[u8]) -> Option<fuse::Result<Alias>> {
