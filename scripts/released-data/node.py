@@ -20,7 +20,10 @@ from create import MOUNT, PROGRAM, SCRATCH, run
 
 NODE, OTHER_MOUNT, LOG = SCRATCH / "node", SCRATCH / "other", SCRATCH / "node.log"
 DISKS = [SCRATCH / f"disk-{number}" for number in (1, 2, 3)]
-# The directory of a second node, which has the roles `backup` and `s3`.
+FAST = SCRATCH / "ssd"
+# The directories of two further coordinators.
+PEERS = [SCRATCH / name for name in ("second", "third")]
+# The directory of a node with the roles `backup` and `s3`.
 CLIENT = SCRATCH / "client"
 TIMEOUT_SECONDS = 120
 MAX_RUN_SECONDS = 300
@@ -62,17 +65,22 @@ def require_same_lines(actual: str, expected: str, problem: str) -> None:
         sys.exit("\n".join([f"{problem}:", *differences]))
 
 
-def start_node() -> subprocess.Popen[bytes]:
+def launch(directory: Path) -> subprocess.Popen[bytes]:
     with LOG.open("ab") as log:
-        node = subprocess.Popen([PROGRAM, "run", NODE], stdout=log, stderr=log)
+        return subprocess.Popen([PROGRAM, "run", directory], stdout=log, stderr=log)
+
+
+def start_nodes() -> list[subprocess.Popen[bytes]]:
+    nodes = [launch(directory) for directory in (NODE, *PEERS) if directory.exists()]
     wait_until(lambda: succeeds(PROGRAM, "volume", "ls", NODE), "the node serves")
-    return node
+    return nodes
 
 
-def stop_node(node: subprocess.Popen[bytes]) -> None:
-    node.terminate()
-    if node.wait(TIMEOUT_SECONDS) != 0:
-        sys.exit("the node did not stop cleanly")
+def stop(*nodes: subprocess.Popen[bytes]) -> None:
+    for node in nodes:
+        node.terminate()
+        if node.wait(TIMEOUT_SECONDS) != 0:
+            sys.exit("a node did not stop cleanly")
 
 
 def kill_everything() -> None:

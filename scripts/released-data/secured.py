@@ -21,32 +21,38 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Protocol
 
+import coordinators
 import create
 import events
+import halves
 import history
 import losses
 import manifest
 import objects
 import repository
 import settings
+import unfinished
 import volumes
 from create import MOUNT, PROGRAM, SCRATCH, run
 from node import (
     CLIENT,
     DISKS,
+    FAST,
     LOG,
     NODE,
     OTHER_MOUNT,
+    PEERS,
     crash_node,
     describe_tree,
     limit_run_time,
     mounted,
     require_same_lines,
-    start_node,
-    stop_node,
+    start_nodes,
+    stop,
+    wait_until,
 )
 
-ARCHIVED = [NODE, *DISKS, CLIENT, repository.DIRECTORY]
+ARCHIVED = [NODE, *PEERS, *DISKS, FAST, CLIENT, repository.DIRECTORY]
 PACKED = SCRATCH / "packed.tar.xz"
 SYNCED_LINES = 20
 
@@ -65,6 +71,7 @@ class Part(Protocol):
 # Each part with the first disk version whose archive has it. A part builds on the earlier ones, so
 # they are changed in reverse order.
 PARTS: list[tuple[Part, int]] = [
+    (halves, 9),
     (volumes, 5),
     (settings, 6),
     (objects, 6),
@@ -72,6 +79,8 @@ PARTS: list[tuple[Part, int]] = [
     (history, 7),
     (losses, 8),
     (events, 8),
+    (coordinators, 9),
+    (unfinished, 9),
 ]
 
 
@@ -79,22 +88,37 @@ def describe_parts(parts: list[Part]) -> str:
     return "".join(manifest.as_lines(part.describe()) for part in parts)
 
 
+def describe_main() -> str:
+    job = str(unfinished.OUTPUT.relative_to(MOUNT))
+    tree = describe_tree("main", MOUNT)
+    return manifest.as_lines(entry for entry in tree if not str(entry["path"]).startswith(job))
+
+
+def syncs_on_replicas() -> bool:
+    """A new journal commits on its chain, until the mount has chosen the replicas."""
+    probe = b"a probe for the replicas"
+    (MOUNT / "log").write_bytes(probe)
+    create.fsync(MOUNT / "log")
+    return any(probe in path.read_bytes() for path in FAST.glob("*/journals/*"))
+
+
 def create_node(parts: list[Part]) -> str:
     """Leaves a killed node in SCRATCH and returns its manifest."""
     disks = [f"--disk={disk}" for disk in DISKS]
     run(PROGRAM, "init", NODE, "--advertise=127.0.0.1", "--lease=5s", *disks)
-    start_node()
+    start_nodes()
     for part in parts:
         part.fill()
     others = describe_parts(parts)
     run(PROGRAM, "mount", NODE, MOUNT, "--detach")
+    wait_until(syncs_on_replicas, "the journal has replicas")
     # The reads of this first walk fill the cache, and update the access times.
-    manifest.as_lines(describe_tree("main", MOUNT))
+    describe_main()
     with (MOUNT / "log").open("wb", buffering=0) as log:
         for line in range(SYNCED_LINES):
             log.write(f"synced line {line}\n".encode())
             os.fsync(log.fileno())
-    tree = manifest.as_lines(describe_tree("main", MOUNT))
+    tree = describe_main()
     crash_node()
     return tree + others
 
@@ -107,7 +131,7 @@ def unpack(archive: Path) -> None:
 
 def compare(expected: str, parts: list[Part]) -> None:
     with mounted(MOUNT):
-        tree = manifest.as_lines(describe_tree("main", MOUNT))
+        tree = describe_main()
         actual = tree + describe_parts(parts)
         for name in ("shared", "overwritten", "deleted"):
             if (MOUNT / ".snapshots/monday/team" / name).read_bytes() != create.numbered(
@@ -119,22 +143,22 @@ def compare(expected: str, parts: list[Part]) -> None:
 
 def check(archive: Path, expected: str, parts: list[Part]) -> None:
     unpack(archive)
-    node = start_node()
+    nodes = start_nodes()
     compare(expected, parts)
-    stop_node(node)
+    stop(*nodes)
     # The second start reads whatever the first one migrated.
-    node = start_node()
+    nodes = start_nodes()
     compare(expected, parts)
     for part in reversed(parts):
         part.change()
-    stop_node(node)
+    stop(*nodes)
 
 
 def require_journal_replicas() -> None:
     """Checks that the last syncs in PACKED are stored nowhere but in the journal replicas."""
     unpack(PACKED)
     last_line = f"synced line {SYNCED_LINES - 1}\n".encode()
-    files = [path for disk in DISKS for path in disk.rglob("*") if path.is_file()]
+    files = [path for disk in (*DISKS, FAST) for path in disk.rglob("*") if path.is_file()]
     holders = [path for path in files if last_line in path.read_bytes()]
     if not holders or any(path.parent.name != "journals" for path in holders):
         sys.exit("the journal reached its ring before the kill: run this again")

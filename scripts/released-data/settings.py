@@ -39,7 +39,7 @@ def describe() -> Iterator[dict[str, object]]:
 
 def change() -> None:
     run(PROGRAM, "cert", "renew", CLIENT)
-    (token,) = query("token", "ls", NODE)["tokens"]
+    (token,) = (it for it in query("token", "ls", NODE)["tokens"] if it["unlimited"])
     # No token lasts longer than ten years.
     if datetime.now(timezone.utc) < datetime.strptime(token["expires_at"], "%Y-%m-%dT%H:%M:%S%z"):
         run(PROGRAM, "join", SCRATCH / "joined", "--token-file", TOKEN, "--name=joined")

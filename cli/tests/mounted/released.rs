@@ -9,7 +9,12 @@ use std::{
     process::Command,
 };
 
+use blockstore::map::Map;
+use lockservice::Table;
+use replica::{GroupId, StateMachine, StoredLog};
 use serde_json::Value;
+use wire::{ClusterId, Identity, NodeId, Role};
+use world::World;
 
 use crate::harness::{Cluster, describe, program};
 
@@ -115,4 +120,51 @@ fn version_7_node_and_its_backups_open_and_are_writable() {
 #[test]
 fn version_8_node_and_its_backups_open_and_are_writable() {
     check_node("version-8");
+}
+
+#[test]
+fn version_9_cluster_and_its_unfinished_job_open_and_are_writable() {
+    check_node("version-9");
+}
+
+/// The last index of a group in `log`, and the digest of the checkpoint of the state that it replays to.
+fn replay(log: &StoredLog, group: u32, machine: impl StateMachine) -> String {
+    let replayed = log.replay(GroupId(group.into()), machine).unwrap();
+    let mut image = tempfile::NamedTempFile::new().unwrap();
+    replayed.machine.checkpoint().write(&mut image).unwrap();
+    let digest = stdout_of(Command::new("sha256sum").arg(image.path()));
+    format!("{} {}", replayed.last.index.0, &digest[..64])
+}
+
+/// A change of how an old command applies would make a restarted coordinator differ from its peers.
+#[tokio::test]
+async fn archived_logs_replay_to_their_pinned_digests() {
+    let pinned = fs::read_to_string(project_file("cli/tests/released/digests.txt")).unwrap();
+    let mut actual = String::new();
+    for version in 4..=9 {
+        let scratch = tempfile::tempdir().unwrap();
+        let archive = project_file(&format!("cli/tests/released/version-{version}.tar.xz"));
+        let mut unpack = Command::new("tar");
+        unpack.arg("-xvf").arg(archive).arg("-C").arg(scratch.path());
+        let names = stdout_of(unpack.args(["--wildcards", "*/raft/*", "*.toml"]));
+        for dir in names.lines().filter_map(|name| name.strip_suffix("/raft/lock")) {
+            // The configuration of a coordinator, or else that of `plumeria dev`.
+            let top = dir.split('/').next().unwrap();
+            let is_config = |name: &&str| {
+                name.starts_with(&format!("{top}/coordinator-")) && name.ends_with(".toml")
+                    || *name == format!("{top}/plumeria.toml")
+            };
+            let config = scratch.path().join(names.lines().find(is_config).unwrap());
+            let config: toml::Value = toml::from_str(&fs::read_to_string(config).unwrap()).unwrap();
+            let cluster = config.get("client").unwrap_or(&config)["cluster"].as_str().unwrap();
+            let cluster = ClusterId(u128::from_str_radix(cluster, 16).unwrap());
+            let node = config.get("node").map_or(1, |node| node.as_integer().unwrap());
+            let me = Identity::new(cluster, NodeId(node as u64), Role::Coordinator);
+            let raft = scratch.path().join(dir).join("raft");
+            let log = StoredLog::open(&World::real(), me, &raft).unwrap();
+            actual += &format!("{version} {dir} locks {}\n", replay(&log, 1, Table::new()));
+            actual += &format!("{version} {dir} map {}\n", replay(&log, 2, Map::new()));
+        }
+    }
+    assert!(actual == pinned, "the logs replay to:\n{actual}");
 }
