@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{format, history::SPAN, load::Load};
 
@@ -23,7 +23,7 @@ pub(super) fn chart(
     history: &[(Duration, Load)],
     lines: &[Line],
     show: fn(f64) -> String,
-) -> Markup {
+) -> Html {
     let span = history.first().map_or(MIN_SPAN, |(age, _)| *age).clamp(MIN_SPAN, SPAN);
     let values = lines.iter().flat_map(|(_, value)| history.iter().filter_map(|it| value(&it.1)));
     let peak = values.fold(0.0, f64::max);

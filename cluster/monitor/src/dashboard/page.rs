@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 use wire::pki::format_time;
 
 use super::{
@@ -26,7 +26,7 @@ const THROUGHPUT: [Line; 2] = [
 const OPERATIONS: [Line; 1] = [("all mounts", |load| Some(load.operations_per_second))];
 const LATENCY: [Line; 2] = [("median", |load| load.p50_seconds), ("p99", |load| load.p99_seconds)];
 
-pub(super) fn document(overview: &Overview) -> Markup {
+pub(super) fn document(overview: &Overview) -> Html {
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -57,7 +57,7 @@ pub(super) fn document(overview: &Overview) -> Markup {
 }
 
 /// The part of the page that `refresh.js` replaces.
-pub(super) fn content(overview: &Overview) -> Markup {
+pub(super) fn content(overview: &Overview) -> Html {
     let history = &overview.history;
     html! {
         .top { (health(overview)) (capacity(overview)) }
@@ -77,7 +77,7 @@ pub(super) fn content(overview: &Overview) -> Markup {
 }
 
 /// Renders the commands that `text` has between backticks as code.
-fn with_code(text: &str) -> Markup {
+fn with_code(text: &str) -> Html {
     html! {
         @for (number, part) in text.split('`').enumerate() {
             @if number % 2 == 1 { code { (part) } } @else { (part) }
@@ -85,7 +85,7 @@ fn with_code(text: &str) -> Markup {
     }
 }
 
-fn health(overview: &Overview) -> Markup {
+fn health(overview: &Overview) -> Html {
     let health = &overview.health;
     html! {
         section #health class={ "card " (health.state) } {
@@ -111,7 +111,7 @@ fn health(overview: &Overview) -> Markup {
     }
 }
 
-fn capacity(overview: &Overview) -> Markup {
+fn capacity(overview: &Overview) -> Html {
     html! {
         section #capacity.card {
             h2 { "Capacity" }
@@ -130,7 +130,7 @@ fn capacity(overview: &Overview) -> Markup {
     }
 }
 
-fn badge(state: &str) -> Markup {
+fn badge(state: &str) -> Html {
     let class = match state {
         "up" | "leader" | "follower" | "live" | "done" | "ended" => "healthy",
         "down" | "never seen" | "suspect" | "silent" | "expired" | "failed" | "unavailable" => {
@@ -141,7 +141,7 @@ fn badge(state: &str) -> Markup {
     html! { span class={ "badge " (class) } { (state) } }
 }
 
-fn servers(overview: &Overview) -> Markup {
+fn servers(overview: &Overview) -> Html {
     let mut domains: BTreeMap<&str, Vec<(&Server, &Process)>> = BTreeMap::new();
     for process in &overview.processes {
         if let Some(server) = &process.server {
@@ -163,7 +163,7 @@ fn servers(overview: &Overview) -> Markup {
     }
 }
 
-fn server_item(server: &Server, process: &Process) -> Markup {
+fn server_item(server: &Server, process: &Process) -> Html {
     html! {
         li title=(server.address) {
             .row { span { (server) } (badge(&server.state)) }
@@ -183,7 +183,7 @@ fn server_item(server: &Server, process: &Process) -> Markup {
     }
 }
 
-fn mounts(overview: &Overview) -> Markup {
+fn mounts(overview: &Overview) -> Html {
     let columns =
         ["Mount", "State", "Ops/s", "Read", "Write", "p99", "Cache hits", "Dirty", "Waits for"];
     let row = |mount: &Process| {
@@ -205,7 +205,7 @@ fn mounts(overview: &Overview) -> Markup {
     table("mounts", "Mounts", &columns, &rows, "No mount is connected.")
 }
 
-fn contended_files(overview: &Overview) -> Markup {
+fn contended_files(overview: &Overview) -> Html {
     let rows = overview.contended_files.iter().map(|file| {
         let clients = html! { span title=(file.clients.join("\n")) { (file.clients.len()) } };
         vec![html! { (file.path) }, html! { (file.moves) }, clients]
@@ -214,7 +214,7 @@ fn contended_files(overview: &Overview) -> Markup {
     table("contended", "Contended files", &columns, &rows, "No lock has moved twice lately.")
 }
 
-fn events(overview: &Overview) -> Markup {
+fn events(overview: &Overview) -> Html {
     let row = |event: &Event| {
         let kind = if event.problem.is_some() {
             badge(event.label())
@@ -229,7 +229,7 @@ fn events(overview: &Overview) -> Markup {
     table("events", "Recent events", &["Event", "Kind", "Time"], &rows, empty)
 }
 
-fn jobs(overview: &Overview) -> Markup {
+fn jobs(overview: &Overview) -> Html {
     let row = |(job, submission): (&Job, &Submission)| {
         vec![
             html! { a href={ "jobs/" (job.id) "/" } { (if job.name.is_empty() { &job.id } else { &job.name }) } },

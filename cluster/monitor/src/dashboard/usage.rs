@@ -1,6 +1,6 @@
 //! Renders the usage of volumes, quotas and directories.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::widgets::{table, usage_bar};
 use crate::{
@@ -17,12 +17,12 @@ const MAX_UNMARKED_AGE_SECONDS: u64 = 60;
 const UNKNOWN: &str = "Not measured yet, or the cluster is unavailable.";
 
 /// The largest volumes, and the fullest quotas.
-pub(super) fn tables(usage: Option<&Usage>) -> Markup {
+pub(super) fn tables(usage: Option<&Usage>) -> Html {
     html! { (volumes(usage)) (quotas(usage)) }
 }
 
 /// The latest reports of `plumeria usage`.
-pub(super) fn trees(usage: Option<&Usage>) -> Markup {
+pub(super) fn trees(usage: Option<&Usage>) -> Html {
     let trees = usage.map_or(&[][..], |it| &it.trees);
     html! {
         @if trees.is_empty() {
@@ -40,7 +40,7 @@ pub(super) fn trees(usage: Option<&Usage>) -> Markup {
     }
 }
 
-fn share_cells(share: &Share, tree: &TreeUsage) -> Vec<Markup> {
+fn share_cells(share: &Share, tree: &TreeUsage) -> Vec<Html> {
     let bar = html! { progress value=(share.bytes) max=(tree.total.bytes.max(1)) aria-label="share of the space" {} };
     vec![
         html! { (share.name) },
@@ -58,7 +58,7 @@ fn title(name: &str, order: &str, count: usize, usage: Option<&Usage>) -> String
     if notes.is_empty() { name.to_owned() } else { format!("{name}: {}", notes.join(", ")) }
 }
 
-fn volumes(usage: Option<&Usage>) -> Markup {
+fn volumes(usage: Option<&Usage>) -> Html {
     let mut volumes: Vec<&VolumeUsage> = usage.iter().flat_map(|it| &it.volumes).collect();
     volumes.sort_by_key(|it| {
         std::cmp::Reverse(it.used_bytes.unwrap_or(0).saturating_add(it.snapshot_bytes.unwrap_or(0)))
@@ -81,7 +81,7 @@ fn volumes(usage: Option<&Usage>) -> Markup {
     table("volumes", &title("Volumes", "largest", volumes.len(), usage), &columns, &rows, UNKNOWN)
 }
 
-fn quotas(usage: Option<&Usage>) -> Markup {
+fn quotas(usage: Option<&Usage>) -> Html {
     let quotas = usage.map(Usage::fullest_quotas).unwrap_or_default();
     let row = |quota: &&QuotaUsage| {
         vec![
@@ -101,7 +101,7 @@ fn quotas(usage: Option<&Usage>) -> Markup {
     table("quotas", &title, &["Directory", "Size", "Inodes", "Full"], &rows, empty)
 }
 
-fn against_limit(used: u64, limit: Option<u64>, show: fn(u64) -> String) -> Markup {
+fn against_limit(used: u64, limit: Option<u64>, show: fn(u64) -> String) -> Html {
     html! {
         (show(used))
         @if let Some(limit) = limit {

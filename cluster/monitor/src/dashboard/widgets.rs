@@ -1,8 +1,8 @@
 //! The elements that several sections of the page use.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
-pub(super) fn usage_bar(total: u64, free: u64) -> Markup {
+pub(super) fn usage_bar(total: u64, free: u64) -> Html {
     let used = total.saturating_sub(free);
     html! { progress.full[free < total / 10] value=(used) max=(total.max(1)) aria-label="used space" {} }
 }
@@ -12,9 +12,9 @@ pub(super) fn table(
     id: &str,
     title: &str,
     columns: &[&str],
-    rows: &[Vec<Markup>],
+    rows: &[Vec<Html>],
     empty: &str,
-) -> Markup {
+) -> Html {
     html! {
         section.card id=(id) {
             h2 { (title) }
