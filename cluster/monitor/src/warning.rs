@@ -50,7 +50,7 @@ impl Warning {
     /// A warning that cannot be acknowledged.
     #[must_use]
     pub fn new(code: &'static str, subject: &str, summary: String, remedy: String) -> Self {
-        debug_assert_eq!(Check::of(code).code, code, "the list of checks lacks a code");
+        assert_eq!(Check::of(code).code, code, "the list of checks lacks a code");
         Self { code, subject: subject.to_owned(), summary, remedy, receipt: None }
     }
 

@@ -172,7 +172,7 @@ impl Counters {
     }
 
     pub(crate) fn count(&mut self, name: &str, amount: u64) {
-        debug_assert!(is_own(FRAMEWORK, name), "{name} is missing from OWN");
+        assert!(is_own(FRAMEWORK, name), "{name} is missing from OWN");
         if amount > 0 {
             self.add(FRAMEWORK, name, amount);
         }

@@ -1,6 +1,7 @@
 //! Repository rules that the compiler does not check: crate dependencies, module cycles, the tests
 //! of seeded bugs, source file conventions, and paths in documents.
 
+mod assertions;
 mod bug_tests;
 mod cycles;
 mod dependencies;
@@ -32,6 +33,7 @@ pub(crate) fn check(root: &Path) -> Result<()> {
         match file.extension().and_then(|extension| extension.to_str()) {
             Some("rs") => {
                 check_source(file, &text, &mut findings);
+                assertions::check(file, &text, &mut findings);
                 determinism::check(file, &text, &mut findings);
                 elapsed_time::check(file, &text, &mut findings);
                 procfs::check(file, &text, &mut findings);
