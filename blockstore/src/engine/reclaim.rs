@@ -14,7 +14,7 @@ use world::Time;
 use super::{
     EngineCore,
     files::FILE_UNITS,
-    slots::{Punch, Scope},
+    slots::{Scope, Withdrawn},
 };
 use crate::disk::BLOCK;
 
@@ -114,9 +114,7 @@ impl Progress {
             }
             if scope == Scope::Runs && has_allocated_holes()? {
                 for unit in each_unit() {
-                    let mut slots = core.slots.lock();
-                    slots.restore_fragments(&core.files, unit)?;
-                    core.state.lock().slots = slots.counts();
+                    core.restore_fragments(unit)?;
                 }
             }
             self.unverified.remove(&file);
@@ -131,9 +129,24 @@ impl EngineCore {
     }
 
     /// Holds no lock while the disk works.
-    fn punch(&self, punch: &Punch) -> io::Result<()> {
+    fn punch(&self, punch: &Withdrawn) -> io::Result<()> {
         let result = punch.ranges().try_for_each(|slots| self.files.punch(slots));
         self.slots.lock().end_punch(punch);
+        result
+    }
+
+    /// Makes the free slots of `unit` spare that are in no run. Holds no lock while the disk works.
+    fn restore_fragments(&self, unit: u32) -> io::Result<()> {
+        let Some(withdrawn) = self.slots.lock().begin_restore_of_fragments(unit) else {
+            return Ok(());
+        };
+        let result = withdrawn.ranges().try_for_each(|slots| self.files.allocate(slots));
+        let mut slots = self.slots.lock();
+        match result {
+            Ok(()) => slots.end_restore(&withdrawn),
+            Err(_) => slots.end_punch(&withdrawn),
+        }
+        self.state.lock().slots = slots.counts();
         result
     }
 }

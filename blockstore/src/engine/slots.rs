@@ -44,7 +44,7 @@ pub(crate) struct Slots {
     units: Vec<Bitmap>,
     /// The spare slots of the units that have any.
     spare: BTreeMap<u32, Bitmap>,
-    /// Units with holes, except a unit that is being punched.
+    /// Units with holes, except a unit with [`Withdrawn`] slots.
     sparse: BTreeSet<u32>,
     /// The units with a spare run, those with fragments, and the sparse ones with a run of holes.
     with_spare_run: BTreeSet<u32>,
@@ -104,8 +104,8 @@ impl Promised {
     }
 }
 
-/// Free slots of one unit that cannot be allocated until [`Slots::end_punch`].
-pub(super) struct Punch {
+/// Slots of a unit whose holes cannot be filled until [`Slots::end_punch`] or [`Slots::end_restore`].
+pub(super) struct Withdrawn {
     unit: u32,
     slots: Bitmap,
 }
@@ -355,7 +355,7 @@ impl Slots {
     }
 
     /// Withdraws at most `limit` spare slots of the highest unit that has any. [`KEPT_SPARE`] stay.
-    pub(super) fn begin_punch_of_spare(&mut self, limit: u64, scope: Scope) -> Option<Punch> {
+    pub(super) fn begin_punch_of_spare(&mut self, limit: u64, scope: Scope) -> Option<Withdrawn> {
         let needed = KEPT_SPARE.max(self.promised.total());
         let limit = limit.min(self.spare_count.all.saturating_sub(needed));
         let unit = match scope {
@@ -368,35 +368,37 @@ impl Slots {
         let slots = Some(scope.of(without(candidates, kept))).filter(|it| *it != EMPTY)?;
         self.set_spare(unit, without(spare, slots));
         self.set_sparse(unit, false);
-        Some(Punch { unit, slots })
+        Some(Withdrawn { unit, slots })
     }
 
     /// Withdraws the slots of `unit` that count as holes, whose space may still be allocated.
-    pub(super) fn begin_punch_of_holes(&mut self, unit: u32, scope: Scope) -> Option<Punch> {
+    pub(super) fn begin_punch_of_holes(&mut self, unit: u32, scope: Scope) -> Option<Withdrawn> {
         self.sparse.contains(&unit).then(|| {
             self.set_sparse(unit, false);
-            Punch { unit, slots: scope.of(self.holes(unit)) }
+            Withdrawn { unit, slots: scope.of(self.holes(unit)) }
         })
     }
 
     /// The withdrawn slots are holes from now on, whether or not punching succeeded.
-    pub(super) fn end_punch(&mut self, punch: &Punch) {
+    pub(super) fn end_punch(&mut self, punch: &Withdrawn) {
         self.set_sparse(punch.unit, true);
     }
 
-    /// Makes the holes of `unit` spare that are in no free run. The last process has most likely kept
-    /// them allocated.
-    pub(super) fn restore_fragments(&mut self, files: &Files, unit: u32) -> io::Result<()> {
-        if !self.sparse.contains(&unit) {
-            return Ok(());
-        }
-        let holes = self.holes(unit);
-        let (runs, fragments) = (whole_runs(holes), without(holes, whole_runs(holes)));
-        if fragments != EMPTY {
-            ranges(unit, without(FULL, runs)).try_for_each(|slots| files.allocate(slots))?;
-            self.add_allocated(unit, fragments);
-        }
-        Ok(())
+    /// Withdraws the holes of `unit` that are in no free run, and returns the slots to allocate for them.
+    /// The last process has most likely kept those allocated.
+    pub(super) fn begin_restore_of_fragments(&mut self, unit: u32) -> Option<Withdrawn> {
+        let holes = self.sparse.contains(&unit).then(|| self.holes(unit))?;
+        let runs = whole_runs(holes);
+        (holes != runs).then(|| {
+            self.set_sparse(unit, false);
+            Withdrawn { unit, slots: without(FULL, runs) }
+        })
+    }
+
+    /// Makes the holes among the allocated slots spare.
+    pub(super) fn end_restore(&mut self, allocated: &Withdrawn) {
+        let holes = self.holes(allocated.unit);
+        self.add_allocated(allocated.unit, without(holes, without(FULL, allocated.slots)));
     }
 
     /// The extent files that have holes.
@@ -413,7 +415,7 @@ impl Slots {
     }
 }
 
-impl Punch {
+impl Withdrawn {
     pub(super) fn file(&self) -> u32 {
         self.unit / FILE_UNITS
     }

@@ -61,3 +61,20 @@ fn nearly_full_disk_uses_its_fragments() {
         assert_eq!(std::fs::metadata(dir.join("extents/00000000")).unwrap().len(), 128 * MIB);
     });
 }
+
+#[test]
+fn pass_over_the_holes_holds_up_no_commit() {
+    on_runtime(|world, dir| {
+        let host = Host::default();
+        host.disk.set_space(world::disk::Space { total: 4096 * MIB, free: 1024 * MIB });
+        let free = age(&host, &host.open(world, settings(dir)).unwrap());
+        let engine = host.open(world, settings(dir)).unwrap();
+        // A commit needs the allocator.
+        let (core, (sender, was_locked)) = (Arc::clone(&engine.core), std::sync::mpsc::channel());
+        let look = move || sender.send(core.slots.is_locked()).unwrap();
+        *host.extents.before_allocation.lock() = Some(Box::new(look));
+        host.tick(&engine);
+        assert_eq!(was_locked.try_recv(), Ok(false));
+        assert_eq!(engine.usage().space.free, free);
+    });
+}

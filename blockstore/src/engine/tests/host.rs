@@ -102,6 +102,7 @@ pub(super) struct ExtentFiles {
     /// Reads that include this offset fail.
     pub(super) bad_sector: Mutex<Option<u64>>,
     pub(super) before_punch: Mutex<Option<Hook>>,
+    pub(super) before_allocation: Mutex<Option<Hook>>,
     /// The next sync fails.
     pub(super) fail_sync: AtomicBool,
 }
@@ -142,6 +143,10 @@ impl ExtentFiles {
             Operation::Punch => {
                 self.punches.fetch_add(1, SeqCst);
                 let hook = self.before_punch.lock().take();
+                hook.into_iter().for_each(|hook| hook());
+            }
+            Operation::Allocate => {
+                let hook = self.before_allocation.lock().take();
                 hook.into_iter().for_each(|hook| hook());
             }
             _ => {}
