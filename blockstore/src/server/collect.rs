@@ -31,15 +31,16 @@ use crate::{
     },
     snapshot::{Catalog, EpochSet},
     store::{
-        HashRange, Store, StoreError, chunks,
+        HashRange, chunks,
         epochs::Blocks,
-        garbage::{Garbage, Purges, suspect_chunks},
+        garbage::{Garbage, Purges, next_garbage, suspect_chunks},
     },
 };
 
 /// How long garbage accumulates before it is collected.
 const BATCH_DELAY: Duration = Duration::from_millis(500);
-/// The pause after each chunk with garbage, which leaves the disks time for clients.
+/// The pause after each chunk with garbage, which leaves the disks time for clients. A chain with a
+/// full member has none, because its clients wait for the space.
 const CHUNK_PAUSE: Duration = Duration::from_millis(20);
 /// Timeout of one step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -142,7 +143,9 @@ impl Collector {
             (examined, rest) = found.map_err(|error| self.context.refuse(&error))?;
             for (chunk, garbage) in examined {
                 self.collect_chunk(replica, chain, catalog, chunk, garbage.unreferenced).await?;
-                self.context.world.clock.sleep(CHUNK_PAUSE).await;
+                if !self.replication.has_full_member(replica) {
+                    self.context.world.clock.sleep(CHUNK_PAUSE).await;
+                }
             }
         }
         Ok(())
@@ -209,20 +212,6 @@ impl Collector {
             None => Ok(()),
         }
     }
-}
-
-/// Examines the next chunks in `hashes`, and returns those with garbage. Blocks.
-fn next_garbage(
-    store: &dyn Store,
-    catalog: &Catalog,
-    mut hashes: Option<HashRange>,
-) -> Result<chunks::Step<Vec<(Blocks, Garbage)>>, StoreError> {
-    let examine = |stored: chunks::StoredChunk| {
-        let garbage = Garbage::of(&stored, catalog.family(stored.chunk.volume)?);
-        (!garbage.is_empty()).then_some((stored.chunk, garbage))
-    };
-    let found = chunks::next_chunks(store, &mut hashes)?.into_iter().filter_map(examine).collect();
-    Ok((found, hashes))
 }
 
 /// The mutations that delete `purges` from `chunk`. The last one makes all of them durable.

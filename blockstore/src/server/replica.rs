@@ -2,7 +2,10 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{Arc, atomic::AtomicU64},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64},
+    },
 };
 
 use parking_lot::Mutex;
@@ -31,6 +34,10 @@ pub(super) struct ChainReplica {
     pub(super) garbage: Mutex<BTreeSet<u64>>,
     /// At the head: the catalog under which all other chunks were last known to have none.
     pub(super) collected: Mutex<Option<(ChainVersion, Arc<Catalog>)>>,
+    /// On a full server: the chunks that the running search for garbage has not found clean.
+    pub(super) unsearched: Mutex<Option<HashRange>>,
+    /// A mutation or a new catalog may have made garbage since that search began.
+    pub(super) has_changed: AtomicBool,
     /// Tasks that wait for a mutation, sharded by its order to avoid spurious wake-ups. Notified
     /// when the machine reaches that mutation or changes its configuration.
     waiters: [Notify; WAIT_QUEUES],
@@ -54,6 +61,8 @@ impl ChainReplica {
             ordering: tokio::sync::Mutex::new(()),
             garbage: Mutex::default(),
             collected: Mutex::default(),
+            unsearched: Mutex::default(),
+            has_changed: AtomicBool::new(true),
             waiters: std::array::from_fn(|_| Notify::new()),
             blocked_by: Mutex::new(None),
             full_members: Mutex::default(),

@@ -4,6 +4,7 @@
 mod admit;
 mod prepare;
 mod room;
+mod uncollected;
 
 use std::{
     sync::{
@@ -54,6 +55,8 @@ pub(super) struct Replication {
     sync_latency: Arc<SyncLatency>,
     /// See [`MAX_LARGE_DISCARDS`].
     large_discards: Arc<Semaphore>,
+    /// Held during a search for garbage. True if the free space was measured after the last one.
+    garbage_search: tokio::sync::Mutex<bool>,
     /// The server is shutting down, and refuses new writes.
     draining: AtomicBool,
 }
@@ -77,6 +80,7 @@ impl Replication {
             space: Arc::clone(space),
             sync_latency: Arc::clone(sync_latency),
             large_discards: Arc::new(Semaphore::new(MAX_LARGE_DISCARDS)),
+            garbage_search: tokio::sync::Mutex::new(true),
             draining: AtomicBool::new(false),
         })
     }
@@ -115,11 +119,13 @@ impl Replication {
         }
         self.space.wait_for_memory(deadline).await?;
         // A mutation that is already ordered will be applied, so its retry must not be refused.
-        let has_room = self.chain_has_room(&replica, &mutation, deadline).await?;
-        if !has_room && !replica.machine.lock().is_duplicate(&ticket) {
-            return Err(self.space.refusal());
+        if let Some(refusal) = self.refusal_by_chain(&replica, &mutation, deadline).await?
+            && !replica.machine.lock().is_duplicate(&ticket)
+        {
+            return Err(refusal);
         }
-        let admission = self.admit_from_client(&replica, chain, &ticket, &mut mutation).await?;
+        let admission =
+            self.admit_from_client(&replica, chain, &ticket, &mut mutation, deadline).await?;
         let order = match admission {
             Admission::Refused(Refusal::Changed(now)) => {
                 // The client may next read this version from any member, so wait until all have it.

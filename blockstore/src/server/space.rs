@@ -141,18 +141,21 @@ impl SpaceAdmission {
         if !must_settle() {
             return Ok(());
         }
-        let Context { world, store, server, .. } = &*self.context;
+        let Context { world, server, .. } = &*self.context;
         let settle = async {
             let _turn = self.settling.lock().await;
-            if must_settle() {
-                let committed = store.commit(vec![HashRange::ALL]).await;
-                committed.map_err(|error| self.context.refuse(&error))?;
-                self.sample();
-                self.is_estimate.store(false, SeqCst);
-            }
-            Ok(())
+            if must_settle() { self.settle().await } else { Ok(()) }
         };
         world.until(deadline, settle).await.unwrap_or(Err(Refusal::Waiting(*server)))
+    }
+
+    /// Commits all changes, for an exact sample.
+    pub(super) async fn settle(&self) -> Result<(), Refusal> {
+        let committed = self.context.store.commit(vec![HashRange::ALL]).await;
+        committed.map_err(|error| self.context.refuse(&error))?;
+        self.sample();
+        self.is_estimate.store(false, SeqCst);
+        Ok(())
     }
 
     /// Whether a client's write is admitted.

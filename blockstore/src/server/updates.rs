@@ -139,6 +139,7 @@ impl MapUpdates {
             }
             for replica in self.context.replicas.read().values().filter(|_| has_catalog) {
                 replica.machine.lock().set_catalog(&catalog);
+                replica.has_changed.store(true, std::sync::atomic::Ordering::SeqCst);
             }
             if catalog.is_in_use() {
                 self.collector.start_round();

@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{
     HashRange, Store, StoreError,
     chunks::{self, StoredChunk},
+    epochs::Blocks,
 };
 use crate::{
     ids::Volume,
-    snapshot::{EpochSet, Family},
+    snapshot::{Catalog, EpochSet, Family},
 };
 
 /// The blocks of one chunk to delete, by epoch, in ascending order.
@@ -44,6 +45,20 @@ impl Garbage {
     pub(crate) fn is_empty(&self) -> bool {
         self.unreferenced.is_empty() && self.whiteouts.is_empty()
     }
+}
+
+/// Examines the next chunks in `hashes`, and returns those with garbage. Blocks.
+pub(crate) fn next_garbage(
+    store: &dyn Store,
+    catalog: &Catalog,
+    mut hashes: Option<HashRange>,
+) -> Result<chunks::Step<Vec<(Blocks, Garbage)>>, StoreError> {
+    let examine = |stored: StoredChunk| {
+        let garbage = Garbage::of(&stored, catalog.family(stored.chunk.volume)?);
+        (!garbage.is_empty()).then_some((stored.chunk, garbage))
+    };
+    let found = chunks::next_chunks(store, &mut hashes)?.into_iter().filter_map(examine).collect();
+    Ok((found, hashes))
 }
 
 /// The hashes of the chunks in `group` that have a version from the `suspects` of their base. Blocks.

@@ -316,8 +316,13 @@ impl Store for MemStore {
             let is_new = |(key, dirty): &(&Key, &DirtyBlock)| {
                 dirty.mask() != 0 && !state.blocks.contains_key(key)
             };
-            let pending = state.dirty.blocks.iter().filter(is_new).count() as u64;
-            Space { total: all * BLOCK, free: all.saturating_sub(slots + pending) * BLOCK }
+            // As in the engine, the dirty bytes are reported apart.
+            let new = state.dirty.blocks.iter().filter(is_new);
+            let pending: u64 = new.map(|(_, dirty)| BLOCK - dirty.bytes()).sum();
+            Space {
+                total: all * BLOCK,
+                free: (all.saturating_sub(slots) * BLOCK).saturating_sub(pending),
+            }
         };
         let space = state.capacity.map_or(Space { total: 1 << 40, free: 1 << 40 }, limited);
         Usage { space, slots, dirty: state.dirty.bytes }

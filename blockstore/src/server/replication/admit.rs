@@ -1,6 +1,8 @@
 //! The head's admission of a mutation: it stamps the mutation with the volume's current epoch, gives
 //! it the next position in the chain's order, and applies it.
 
+use world::Time;
+
 use super::{Replication, prepare::Prepared};
 use crate::{
     bug::{self, Bug},
@@ -31,6 +33,7 @@ impl Replication {
         chain: ChainVersion,
         ticket: &Ticket,
         mutation: &mut Mutation,
+        deadline: Time,
     ) -> Result<Admission, Refusal> {
         // The condition is checked under the machine's lock, so its rows must be in the cache by then.
         if let Some(Change::Write(write)) = mutation.data()
@@ -66,8 +69,10 @@ impl Replication {
                 true => Prepared::default(),
                 false => self.prepare(replica, &catalog, mutation).await?,
             };
-            if !self.space.has_space_to_copy(prepared.copied_bytes()) {
-                return Err(self.space.refusal());
+            if !self.space.has_space_to_copy(prepared.copied_bytes())
+                && let Some(refusal) = self.refusal(true, deadline).await?
+            {
+                return Err(refusal);
             }
             let changed = mutation.data().map(|change| changed_chunks(change, &prepared));
             if let Some(admission) =

@@ -1,7 +1,7 @@
 //! Prepares a mutation for the store. After a volume's first snapshot that may read the disk, so it
 //! happens before the machine is locked, while no other mutation of the group can be applied.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering::SeqCst};
 
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -136,7 +136,11 @@ impl Replication {
             None => {
                 self.context.store.apply(replica.hashes, &codec::encode_mutation(mutation), version)
             }
-            Some(edit) => edit.apply(&*self.context.store, replica.hashes, version),
+            Some(edit) => {
+                edit.apply(&*self.context.store, replica.hashes, version)?;
+                replica.has_changed.store(true, SeqCst);
+                Ok(())
+            }
         }
     }
 

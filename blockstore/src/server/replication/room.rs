@@ -4,6 +4,9 @@
 //! sixteenth of what it takes. Only the head can refuse a write, so a full member applies it and answers
 //! the first attempt with [`Refusal::NoSpace`]. From then on the head asks that member before each write
 //! that adds a block, until the member has room again.
+//!
+//! A full server that [awaits garbage collection](super::uncollected) makes such writes wait instead,
+//! because that garbage has taken space which was granted.
 
 use world::Time;
 
@@ -34,28 +37,45 @@ fn blocks_of(write: &Write) -> std::ops::Range<u64> {
     write.offset / BLOCK..last / BLOCK + 1
 }
 
+/// What a write does to the slots of a server. Ascending by the space that it takes.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum SlotUse {
+    /// It changes blocks of the current epoch.
+    InPlace,
+    /// It takes new slots, and makes as many old ones garbage.
+    Replaces,
+    Adds,
+}
+
 impl Replication {
-    /// At the head: whether all members can take a client's mutation.
-    pub(super) async fn chain_has_room(
+    /// At the head: whether a member of the chain is known to be full.
+    pub(in crate::server) fn has_full_member(&self, replica: &ChainReplica) -> bool {
+        !self.space.has_room(false) || !replica.full_members.lock().is_empty()
+    }
+
+    /// At the head: why a member cannot take a client's mutation, if one cannot.
+    pub(super) async fn refusal_by_chain(
         &self,
         replica: &ChainReplica,
         mutation: &Mutation,
         deadline: Time,
-    ) -> Result<bool, Refusal> {
-        let Some(write) = write_of(mutation) else { return Ok(true) };
-        if !self.has_room(replica, write, deadline).await? {
-            return Ok(false);
-        }
+    ) -> Result<Option<Refusal>, Refusal> {
+        let Some(write) = write_of(mutation) else { return Ok(None) };
+        let refusal = self.refusal_of_write(replica, write, deadline).await?;
         let full = replica.full_members.lock().clone();
-        if full.is_empty() || self.is_overwrite(replica, write).await? {
-            return Ok(true);
+        if refusal.is_some() || full.is_empty() {
+            return Ok(refusal);
         }
-        for server in full {
-            if !self.ask_for_room(replica, server, write.durable, deadline).await? {
-                return Ok(false);
+        let slot_use = self.slot_use(replica, write).await?;
+        for server in full.into_iter().filter(|_| slot_use != SlotUse::InPlace) {
+            let has_room = self.ask_for_room(replica, server, write.durable, deadline).await;
+            match has_room {
+                Ok(false) if slot_use == SlotUse::Adds => return Ok(Some(self.space.refusal())),
+                Ok(_) => {}
+                Err(refusal) => return Ok(Some(refusal)),
             }
         }
-        Ok(true)
+        Ok(None)
     }
 
     /// At another member, before it applies a mutation: whether the head should have refused it.
@@ -66,7 +86,7 @@ impl Replication {
         deadline: Time,
     ) -> Result<bool, Refusal> {
         let Some(write) = write_of(mutation) else { return Ok(false) };
-        Ok(!self.has_room(replica, write, deadline).await?
+        Ok(self.refusal_of_write(replica, write, deadline).await?.is_some()
             && !InternalBug::OnlyHeadRefuses.is_enabled())
     }
 
@@ -77,26 +97,44 @@ impl Replication {
         deadline: Time,
     ) -> Result<ServerReply, Refusal> {
         self.space.make_room(0, deadline).await?;
-        match self.space.has_room(may_use_reserve) {
-            true => Ok(ServerReply::Done { chain: ChainVersion::default() }),
-            false => Err(self.space.refusal()),
-        }
+        let refusal = self.refusal(may_use_reserve, deadline).await?;
+        refusal.map_or(Ok(ServerReply::Done { chain: ChainVersion::default() }), Err)
     }
 
-    /// Accounts for `write`, and returns whether this server's disk can take it.
-    async fn has_room(
+    /// Why this server cannot give a write new slots, if it cannot.
+    pub(super) async fn refusal(
+        &self,
+        may_use_reserve: bool,
+        deadline: Time,
+    ) -> Result<Option<Refusal>, Refusal> {
+        if !self.space.has_room(may_use_reserve) && self.awaits_collection(deadline).await? {
+            return Ok(Some(Refusal::Waiting(self.context.server)));
+        }
+        Ok((!self.space.has_room(may_use_reserve)).then(|| self.space.refusal()))
+    }
+
+    /// Accounts for `write`, and returns why this server's disk cannot take it, if it cannot.
+    async fn refusal_of_write(
         &self,
         replica: &ChainReplica,
         write: &Write,
         deadline: Time,
-    ) -> Result<bool, Refusal> {
+    ) -> Result<Option<Refusal>, Refusal> {
         let bytes = match InternalBug::ChargeWrittenBytes.is_enabled() {
             true => write.body.len() as u64,
             false => blocks_of(write).count() as u64 * BLOCK,
         };
         self.space.make_room(bytes, deadline).await?;
-        Ok(self.space.has_room(write.durable)
-            || self.space.has_room(true) && self.is_overwrite(replica, write).await?)
+        if self.space.has_room(write.durable) {
+            return Ok(None);
+        }
+        match self.slot_use(replica, write).await? {
+            SlotUse::Adds => self.refusal(write.durable, deadline).await,
+            SlotUse::Replaces if self.awaits_collection(deadline).await? => {
+                Ok(Some(Refusal::Waiting(self.context.server)))
+            }
+            SlotUse::Replaces | SlotUse::InPlace => self.refusal(true, deadline).await,
+        }
     }
 
     async fn ask_for_room(
@@ -127,27 +165,28 @@ impl Replication {
         Ok(true)
     }
 
-    /// Whether `write` only replaces blocks that no other view keeps.
-    async fn is_overwrite(&self, replica: &ChainReplica, write: &Write) -> Result<bool, Refusal> {
+    async fn slot_use(&self, replica: &ChainReplica, write: &Write) -> Result<SlotUse, Refusal> {
         let (catalog, blocks) = (replica.machine.lock().catalog(), blocks_of(write));
-        let Ok(volume) = catalog.stamp(write.volume) else { return Ok(false) };
-        let replaces_all = move |store: &dyn Store| {
+        let Ok(volume) = catalog.stamp(write.volume) else { return Ok(SlotUse::Adds) };
+        let of_all = move |store: &dyn Store| {
             let family = catalog.family(volume);
             let views = family.and_then(|it| Some((it.writer_of(volume.epoch())?, it)));
-            let is_replaced = |block| -> Result<bool, StoreError> {
-                let Some((live, family)) = views else { return store.has_pages(block) };
-                let stored = epochs::resolve(store, live, block)?;
-                let shared = family.shared_part(live);
-                Ok(shared.is_none_or(|it| !it.contains(stored.volume.epoch()))
-                    && store.has_pages(stored)?)
+            let of_block = |block| -> Result<SlotUse, StoreError> {
+                let stored = views.map_or(Ok(block), |it| epochs::resolve(store, it.0, block))?;
+                let shared = views.and_then(|(live, family)| family.shared_part(live));
+                let is_shared = shared.is_some_and(|it| it.contains(stored.volume.epoch()));
+                Ok(if is_shared || !store.has_pages(stored)? {
+                    SlotUse::Adds
+                } else if stored == block {
+                    SlotUse::InPlace
+                } else {
+                    SlotUse::Replaces
+                })
             };
-            for block in blocks.clone() {
-                if !is_replaced(BlockId { volume, block })? {
-                    return Ok(false);
-                }
-            }
-            Ok(true)
+            blocks.clone().try_fold(SlotUse::InPlace, |most, block| {
+                Ok(most.max(of_block(BlockId { volume, block })?))
+            })
         };
-        self.context.look_up(replaces_all).await
+        self.context.look_up(of_all).await
     }
 }
