@@ -514,10 +514,13 @@ impl VirtualDisk for Client {
         Ok(catalog.shares_blocks(core.config.volume))
     }
 
-    async fn is_own_block(&self, at: Offset) -> bool {
+    async fn own_blocks_near(&self, at: Offset) -> Vec<Offset> {
         // Servers before 0.6 refuse the question.
         let own = self.stored_blocks(at.0 / crate::disk::CHUNK, true).await.unwrap_or_default();
-        own.iter().any(|it| (it.offset..it.offset + it.length).contains(&at.0))
+        let blocks = own
+            .iter()
+            .flat_map(|it| (it.offset..it.offset + it.length).step_by(crate::BLOCK as usize));
+        blocks.map(Offset).collect()
     }
 
     fn journal_store(&self) -> Option<Arc<dyn JournalStore>> {

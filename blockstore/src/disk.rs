@@ -20,6 +20,8 @@ pub const PAGE: u64 = 4096;
 pub const BLOCK: u64 = 64 << 10;
 /// Bytes per chunk: the unit of placement.
 pub const CHUNK: u64 = 64 << 20;
+/// The least space that file data leaves free on a server's disk.
+pub(crate) const MIN_RESERVE: u64 = 256 << 20;
 
 /// A byte offset on the virtual disk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
@@ -191,11 +193,11 @@ pub trait VirtualDisk: Send + Sync {
         Ok(false)
     }
 
-    /// No part of the API. Whether the block at `at` is known to have data that no snapshot or clone
-    /// keeps, so that changing it takes no space.
+    /// No part of the API. The blocks in the chunk of `at` that are known to have data that no snapshot
+    /// or clone keeps, so that changing them takes no space.
     #[doc(hidden)]
-    async fn is_own_block(&self, _at: Offset) -> bool {
-        false
+    async fn own_blocks_near(&self, _at: Offset) -> Vec<Offset> {
+        Vec::new()
     }
 
     /// The store for quorum journals, if the disk has one.

@@ -114,6 +114,10 @@ impl NeedProvider {
             Need::DataCredit(bytes) => {
                 ctx.with_deadline(deadline, DISK, self.space_grant.obtain_data_credit(bytes)).await
             }
+            Need::OverwriteCredit(bytes, at) => {
+                let obtain = self.space_grant.obtain_overwrite_credit(bytes, at);
+                ctx.with_deadline(deadline, DISK, obtain).await
+            }
             Need::MetadataCredit(bytes) => {
                 ctx.with_deadline(deadline, DISK, self.space_grant.obtain_metadata_credit(bytes))
                     .await

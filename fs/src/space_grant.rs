@@ -9,7 +9,7 @@ pub(crate) mod state;
 
 use std::{sync::Arc, time::Duration};
 
-use blockstore::{BLOCK, Offset, SpaceRequest};
+use blockstore::{BLOCK, Offset};
 use tokio::sync::Mutex;
 
 use crate::{
@@ -74,14 +74,15 @@ impl SpaceGrant {
         })
     }
 
-    /// Raises the space credit to at least `bytes`, or fails with [`Error::NoSpace`]. Write-back
-    /// and reclaim must not call this, because it waits for them.
+    /// Raises the space credit to at least `bytes`, or fails with [`Error::NoSpace`]. It also returns if
+    /// the change may need less now. Write-back and reclaim must not call this, because it waits for them.
     pub(crate) async fn obtain_data_credit(&self, bytes: u64) -> Result<(), Error> {
         let deadline = self.ctx.world.clock.now() + RETRY_TIMEOUT.min(self.ctx.config.patience / 2);
         for _ in 0..MAX_RETRIES {
             // Checked first, because the work may end between the refusal and its arrival.
             let was_stable = self.is_free_space_stable();
             match self.request_credit(bytes, Margin::ByUnwrittenData).await {
+                Err(Error::NoSpace) if self.notice_end_of_snapshots().await => return Ok(()),
                 Err(Error::NoSpace) if !(was_stable && self.is_free_space_stable()) => {}
                 result => return result,
             }
@@ -92,13 +93,37 @@ impl SpaceGrant {
             result?;
         }
         let result = self.request_credit(bytes, Margin::None).await;
-        if result.is_err() && self.notice_end_of_snapshots().await {
-            return Ok(());
-        }
         if result == Err(Error::NoSpace) {
             self.expire_silent_sessions();
         }
         result
+    }
+
+    /// As [`Self::obtain_data_credit`], for a write that pays for a copy of the block at `at`. On a full
+    /// disk, this first asks whether the copy is needed.
+    pub(crate) async fn obtain_overwrite_credit(
+        &self,
+        bytes: u64,
+        at: Offset,
+    ) -> Result<(), Error> {
+        match self.request_credit(bytes, Margin::ByUnwrittenData).await {
+            Err(Error::NoSpace) if self.notice_own_block(at).await => Ok(()),
+            Err(Error::NoSpace) => self.obtain_data_credit(bytes).await,
+            result => result,
+        }
+    }
+
+    /// Whether no snapshot keeps the block at `at`. Notes the same of its neighbours.
+    async fn notice_own_block(&self, at: Offset) -> bool {
+        let generation = self.ctx.state.lock().credit.copies.generation();
+        let own = self.ctx.disk.own_blocks_near(at).await;
+        let copies = &mut self.ctx.state.lock().credit.copies;
+        // After a snapshot the answer is outdated, and the caller's next attempt asks again.
+        if copies.generation() != generation {
+            return true;
+        }
+        copies.add_own(&own);
+        copies.is_known(at)
     }
 
     /// Whether the last snapshot has been deleted since the mount asked. A change may then need less.
@@ -146,14 +171,11 @@ impl SpaceGrant {
             Err(error) if error.is_no_space() => {}
             result => return result,
         }
-        if self.notice_end_of_snapshots().await {
+        if self.notice_end_of_snapshots().await || self.notice_own_block(at).await {
             return Ok(());
         }
-        let is_own = self.ctx.disk.is_own_block(at).await;
         let credit = &mut self.ctx.state.lock().credit;
-        if is_own {
-            credit.copies.add_own(at);
-        } else if !credit.try_overdraw(BLOCK) {
+        if !credit.try_overdraw(BLOCK) {
             if credit.copies.note_refusal() {
                 tracing::warn!(
                     "the volume is full, and changing or deleting a file that a snapshot has needs \
@@ -259,9 +281,10 @@ impl SpaceGrant {
 
     /// Returns the whole grant of a closing mount.
     pub(crate) async fn give_back(&self) {
-        if self.ctx.state.lock().credit.has_grant() {
+        let request = self.ctx.state.lock().credit.final_request();
+        if let Some(request) = request {
             // If this times out, the volume map expires the grant because it is not renewed.
-            let returned = self.ctx.disk.reserve(SpaceRequest::default());
+            let returned = self.ctx.disk.reserve(request);
             let _ = self
                 .ctx
                 .world
@@ -274,7 +297,7 @@ impl SpaceGrant {
 /// The disk space that dirty data, inline pages and copies of blocks will take.
 fn unwritten_space(state: &State) -> u64 {
     let files = state.writeback.files().filter_map(|ino| state.cache.inode(ino));
-    let dirty: u64 = files.map(|cached| cached.dirty_space(state.credit.has_snapshots())).sum();
+    let dirty: u64 = files.map(|cached| cached.dirty_space(state.credit.shared_blocks())).sum();
     dirty + state.journal.inline().disk_space() + state.credit.copies.awaited_space()
 }
 

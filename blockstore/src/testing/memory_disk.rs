@@ -474,11 +474,12 @@ impl VirtualDisk for MemorySession {
         Ok(self.shared.lock().slots.as_ref().is_some_and(|slots| slots.shared.is_some()))
     }
 
-    async fn is_own_block(&self, at: Offset) -> bool {
-        let (state, block) = (self.shared.lock(), at.0 / BLOCK);
+    async fn own_blocks_near(&self, at: Offset) -> Vec<Offset> {
+        let (state, start) = (self.shared.lock(), at.0 / CHUNK * CHUNK);
         let shared = state.slots.as_ref().and_then(|slots| slots.shared.as_ref());
-        state.pages_in(DiskState::pages_of(block)).next().is_some()
-            && shared.is_none_or(|shared| !shared.contains(&block))
+        let blocks = state.blocks_in(start / PAGE..(start + CHUNK) / PAGE).into_iter();
+        let own = blocks.filter(|block| shared.is_none_or(|shared| !shared.contains(block)));
+        own.map(|block| Offset(block * BLOCK)).collect()
     }
 
     async fn reserve(&self, request: SpaceRequest) -> Result<u64, Error> {

@@ -161,8 +161,8 @@ impl VirtualDisk for BackupDisk {
         Ok(false)
     }
 
-    async fn is_own_block(&self, _: Offset) -> bool {
-        false
+    async fn own_blocks_near(&self, _: Offset) -> Vec<Offset> {
+        Vec::new()
     }
 
     fn journal_store(&self) -> Option<Arc<dyn JournalStore>> {

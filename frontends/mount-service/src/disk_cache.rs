@@ -256,8 +256,8 @@ impl VirtualDisk for CachedDisk {
         self.source.has_snapshots().await
     }
 
-    async fn is_own_block(&self, _: Offset) -> bool {
-        false
+    async fn own_blocks_near(&self, _: Offset) -> Vec<Offset> {
+        Vec::new()
     }
 
     fn journal_store(&self) -> Option<Arc<dyn JournalStore>> {

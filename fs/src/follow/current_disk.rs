@@ -70,8 +70,8 @@ impl VirtualDisk for CurrentDisk {
         Ok(false)
     }
 
-    async fn is_own_block(&self, _: Offset) -> bool {
-        false
+    async fn own_blocks_near(&self, _: Offset) -> Vec<Offset> {
+        Vec::new()
     }
 
     /// A read replica has no journal.

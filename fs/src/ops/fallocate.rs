@@ -53,14 +53,7 @@ impl Changes<'_> {
         let mode_changed = self.driver.run_change(Access::Io, begin).await?;
         let keep_size = match what {
             Allocate::Reserve { keep_size } => {
-                let deadline = self.ctx.new_deadline();
-                self.ctx
-                    .with_deadline(
-                        deadline,
-                        "the virtual disk",
-                        self.space_grant.obtain_data_credit(length),
-                    )
-                    .await?;
+                self.driver.run_io(|tx| tx.need_space_for_holes(ino, offset..end)).await?;
                 keep_size
             }
             Allocate::Punch => {
@@ -238,6 +231,19 @@ impl Tx<'_> {
             inode.mode &= !if keeps_setgid { SETUID } else { SETUID | SETGID };
         }
         Ok(inode.mode != before)
+    }
+
+    /// Stops the attempt unless the credit covers the holes in `bytes`. It takes none of the credit.
+    fn need_space_for_holes(
+        &mut self,
+        ino: InodeNo,
+        bytes: std::ops::Range<u64>,
+    ) -> Result<(), Stop> {
+        self.hold(ino.lock(), Mode::Exclusive)?;
+        self.regular(ino)?;
+        self.need_allocation_map(ino)?;
+        let space = self.state.cache[ino].hole_space(bytes);
+        if self.state.credit.covers(space) { Ok(()) } else { Err(Need::DataCredit(space).into()) }
     }
 
     /// Extends the file to `end` if it is shorter.

@@ -221,7 +221,7 @@ impl Tx<'_> {
         let end = if run.end < within { run.end } else { data.len() };
         match self.write(ino, Some(offset + run.start as u64), &data.slice(run)) {
             // An invalidation writes one page at a time. Asking for space for each would take minutes.
-            Err(Stop::Need(Need::DataCredit(_)))
+            Err(Stop::Need(Need::DataCredit(_) | Need::OverwriteCredit(..)))
                 if self.state.mappable_pages.is_volume_full(ino) =>
             {
                 Err(Error::NoSpace.into())
@@ -309,13 +309,16 @@ impl Tx<'_> {
         }
         self.need_partial_pages(ino, offset, end)?;
         let space =
-            self.state.cache[ino].write_space(offset..end, self.state.credit.has_snapshots());
+            self.state.cache[ino].write_space(offset..end, self.state.credit.shared_blocks());
         // A write that finds no space must not use up the overdraft.
         if self.state.credit.covers(space) {
             self.pay_for_inode(ino)?;
         }
         if !self.state.credit.try_charge(space) {
-            return Err(Need::DataCredit(space).into());
+            let shared = self.state.credit.shared_blocks();
+            let copy = shared.and_then(|it| self.state.cache[ino].first_copy(offset..end, it));
+            let need = copy.map_or(Need::DataCredit(space), |at| Need::OverwriteCredit(space, at));
+            return Err(need.into());
         }
 
         // The attempt must not stop after this point.

@@ -4,7 +4,7 @@ mod copies;
 
 use blockstore::{PAGE, SpaceRequest};
 
-use self::copies::BlockCopies;
+pub(crate) use self::copies::BlockCopies;
 
 /// The credit that a mount asks for when it needs space.
 pub(crate) const TARGET_CREDIT: u64 = 256 << 20;
@@ -70,12 +70,20 @@ impl SpaceCredit {
         self.has_snapshots
     }
 
+    /// What is known of the blocks that snapshots keep; `None` without snapshots.
+    pub(crate) fn shared_blocks(&self) -> Option<&BlockCopies> {
+        self.has_snapshots.then_some(&self.copies)
+    }
+
     pub(crate) const fn set_has_snapshots(&mut self, has_snapshots: bool) {
         self.has_snapshots = has_snapshots;
     }
 
-    pub(crate) const fn has_grant(&self) -> bool {
-        self.has_grant
+    /// The request that returns the grant, if there is one. It reports what was written, because the
+    /// servers may not have, and the map would grant that space again.
+    pub(crate) fn final_request(&mut self) -> Option<SpaceRequest> {
+        let spent = std::mem::take(&mut self.spent);
+        self.has_grant.then(|| SpaceRequest { spent, ..SpaceRequest::default() })
     }
 
     /// Counts a tick. When a review is due, returns the credit to keep: none if the mount has been

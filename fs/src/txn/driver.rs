@@ -183,8 +183,10 @@ fn cause_of(need: &Need) -> (Cause, Option<InodeNo>) {
         Need::Idle(_) | Need::WrittenBack(_) | Need::Admission => (Cause::WriteBack, None),
         Need::MetadataMemory | Need::Commit | Need::Journal => (Cause::Journal, None),
         Need::QuotaUsage(_) | Need::QuotaReclaim | Need::CopyCredit(_) => (Cause::Space, None),
-        Need::DataCredit(_) | Need::MetadataCredit(_) | Need::InodeSegment | Need::SpaceSegment => {
-            (Cause::Space, None)
-        }
+        Need::DataCredit(_)
+        | Need::OverwriteCredit(..)
+        | Need::MetadataCredit(_)
+        | Need::InodeSegment
+        | Need::SpaceSegment => (Cause::Space, None),
     }
 }

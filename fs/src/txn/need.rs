@@ -49,6 +49,8 @@ pub(crate) enum Need {
     MetadataMemory,
     /// This many bytes of space credit for data.
     DataCredit(u64),
+    /// Such credit, unless no snapshot keeps the block at this address, so that a write needs less.
+    OverwriteCredit(u64, Offset),
     /// This many bytes of space credit for metadata, which a full disk still allows for a while.
     MetadataCredit(u64),
     /// Such credit for a copy of the block at this address, unless no snapshot keeps that block.

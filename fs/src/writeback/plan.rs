@@ -105,8 +105,8 @@ impl Tx<'_> {
         max_pages: u64,
         pool: &mut ExtentPool<'_>,
     ) -> Result<Option<Plan>, Stop> {
-        let has_snapshots = self.state.credit.has_snapshots();
-        let Some(cached) = self.state.cache.inode_mut(ino) else { return Ok(None) };
+        let state = &mut *self.state;
+        let Some(cached) = state.cache.inode_mut(ino) else { return Ok(None) };
         if !cached.needs_write_back() || cached.inode.is_free() {
             return Ok(None);
         }
@@ -137,7 +137,7 @@ impl Tx<'_> {
             reserved: Vec::new(),
             runs: Vec::with_capacity(dirty.len()),
             discards: cached.stale_ranges(),
-            space: cached.space_of(ranges.iter().cloned(), has_snapshots),
+            space: cached.space_of(ranges.iter().cloned(), state.credit.shared_blocks()),
             ranges,
             new_pages,
             edits_map: false,

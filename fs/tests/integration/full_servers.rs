@@ -1,5 +1,7 @@
 //! Each write that a mount accepts fits on the block servers, which give 64 KiB to each block with data.
 
+mod histories;
+
 use std::{sync::Arc, time::Duration};
 
 use blockstore::{BLOCK, Fence, PAGE, VirtualDisk as _, testing::MemoryDisk};
@@ -228,4 +230,36 @@ async fn files_that_were_deleted_before_a_snapshot_are_freed_only_as_space_allow
     assert_eq!(mount.fs.free_orphans(&open).await, Ok(Vec::new()));
     mount.fs.close().await.unwrap();
     volume.check().await;
+}
+
+#[virtual_time]
+#[test]
+async fn fallocate_needs_space_only_for_holes() {
+    const MIB: u64 = 1 << 20;
+    for (has_snapshot, is_synced) in [(false, false), (false, true), (true, true)] {
+        let volume = Volume::on(MemoryDisk::with_slots(CAPACITY, 4 << 20)).await;
+        let mut mount = volume.mount().await;
+        // Of 24 MiB, the file takes 0..8 and 10..20, so less than 6 are free.
+        let file = mount.file(ROOT, "file", &vec![1; 8 << 20]).await;
+        mount.fs.write(file, 10 * MIB, Bytes::from(vec![1; 10 << 20])).await.unwrap();
+        if is_synced {
+            mount.fs.close().await.unwrap();
+            if has_snapshot {
+                volume.disk.keep_space_of_snapshot();
+            }
+            mount = volume.mount().await;
+        }
+        let reserve = async |mib: std::ops::Range<u64>| {
+            let what = Allocate::Reserve { keep_size: true };
+            mount.fs.allocate(file, mib.start * MIB, (mib.end - mib.start) * MIB, what).await
+        };
+        let case = format!("snapshot: {has_snapshot}, synced: {is_synced}");
+        for (mib, fits) in [(0..20, true), (0..21, true), (0..25, false), (20..27, false)] {
+            assert_eq!(reserve(mib.clone()).await.is_ok(), fits, "{case}: {mib:?}");
+        }
+        fill_with_file(&mount, "filler").await;
+        assert_eq!(reserve(10..20).await, Ok(()), "{case}");
+        assert_eq!(reserve(0..20).await, Err(Error::NoSpace), "{case}");
+        mount.fs.close().await.unwrap();
+    }
 }

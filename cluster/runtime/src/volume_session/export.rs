@@ -123,8 +123,8 @@ impl VirtualDisk for PausingDisk {
         self.disk.has_snapshots().await
     }
 
-    async fn is_own_block(&self, at: Offset) -> bool {
-        self.disk.is_own_block(at).await
+    async fn own_blocks_near(&self, at: Offset) -> Vec<Offset> {
+        self.disk.own_blocks_near(at).await
     }
 
     fn journal_store(&self) -> Option<Arc<dyn JournalStore>> {

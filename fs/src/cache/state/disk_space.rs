@@ -6,13 +6,14 @@
 
 use std::ops::Range;
 
-use blockstore::{BLOCK, PAGE};
+use blockstore::{BLOCK, Offset, PAGE};
 
 use super::{
     allocation::{BLOCKS_PER_PAGE, map_entries},
     entry::CachedInode,
+    file_pages::disk_ranges,
 };
-use crate::{bug::InternalBug, layout::geometry::first_class};
+use crate::{bug::InternalBug, layout::geometry::first_class, space_grant::state::BlockCopies};
 
 const BLOCK_PAGES: u64 = BLOCK / PAGE;
 
@@ -42,29 +43,27 @@ fn units(
 
 impl CachedInode {
     /// The space that the dirty pages need.
-    pub(crate) fn dirty_space(&self, has_snapshots: bool) -> u64 {
+    pub(crate) fn dirty_space(&self, shared: Option<&BlockCopies>) -> u64 {
         let map = if self.needs_new_map() { BLOCK } else { 0 };
-        map + self.space_of(self.data.runs.dirty_in(0..u64::MAX), has_snapshots)
+        map + self.space_of(self.data.runs.dirty_in(0..u64::MAX), shared)
     }
 
     /// The space that writing back the ascending `pages` takes.
     pub(crate) fn space_of(
         &self,
         pages: impl Iterator<Item = Range<u64>>,
-        has_snapshots: bool,
+        shared: Option<&BlockCopies>,
     ) -> u64 {
-        units(self.class_at(self.size), pages)
-            .map(|unit| self.unit_space(&unit, has_snapshots))
-            .sum()
+        units(self.class_at(self.size), pages).map(|unit| self.unit_space(&unit, shared)).sum()
     }
 
     /// At least what a write of `bytes` adds to [`Self::dirty_space`].
-    pub(crate) fn write_space(&self, bytes: Range<u64>, has_snapshots: bool) -> u64 {
+    pub(crate) fn write_space(&self, bytes: Range<u64>, shared: Option<&BlockCopies>) -> u64 {
         let (pages, size) =
             (bytes.start / PAGE..bytes.end.div_ceil(PAGE), self.size.max(bytes.end));
-        let is_clean = |unit: &Range<u64>| self.data.runs.dirty_in(unit.clone()).next().is_none();
-        let units = units(self.class_at(size), std::iter::once(pages.clone())).filter(is_clean);
-        let data: u64 = units.map(|unit| self.unit_space(&unit, has_snapshots)).sum();
+        let units = units(self.class_at(size), std::iter::once(pages.clone()))
+            .filter(|unit| self.is_clean(unit));
+        let data: u64 = units.map(|unit| self.unit_space(&unit, shared)).sum();
         let adds_pages = self.data.unallocated() > 0 || !self.has_pages(&pages);
         let has_holes = self.has_holes() || pages.start > self.size.div_ceil(PAGE);
         data + self.regrouping_space(size) + self.added_map_space(adds_pages && has_holes)
@@ -92,11 +91,47 @@ impl CachedInode {
         if is_dirty { length(size).saturating_sub(length(self.size)) } else { 0 }
     }
 
-    fn unit_space(&self, unit: &Range<u64>, has_snapshots: bool) -> u64 {
-        let is_stored = self.next_allocated(unit.start).is_some_and(|it| it.start < unit.end);
-        if has_snapshots {
-            BLOCK
-        } else if is_stored && self.knows_its_holes() {
+    /// The first stored block that a write of `bytes` pays a copy for.
+    pub(crate) fn first_copy(&self, bytes: Range<u64>, shared: &BlockCopies) -> Option<Offset> {
+        let pages = std::iter::once(bytes.start / PAGE..bytes.end.div_ceil(PAGE));
+        let units = units(self.class_at(self.size), pages).filter(|unit| self.is_clean(unit));
+        units.filter_map(|unit| self.stored_at(&unit)).find(|at| !shared.is_known(*at))
+    }
+
+    /// The space that the holes in `bytes` would take.
+    pub(crate) fn hole_space(&self, bytes: Range<u64>) -> u64 {
+        let (mut page, end) = (bytes.start / PAGE, bytes.end.div_ceil(PAGE));
+        let mut holes = 0;
+        while page < end {
+            let stored = self.next_allocated(page).unwrap_or(end..end);
+            let hole = page..stored.start.clamp(page, end);
+            let dirty = self.data.runs.dirty_in(hole.clone());
+            let dirty: u64 = dirty.map(|it| it.end.min(hole.end) - it.start.max(hole.start)).sum();
+            holes += hole.end - hole.start - dirty;
+            page = stored.end;
+        }
+        holes * PAGE
+    }
+
+    fn is_clean(&self, unit: &Range<u64>) -> bool {
+        self.data.runs.dirty_in(unit.clone()).next().is_none()
+    }
+
+    /// Whether the unit is known to have data on the disk.
+    fn is_stored(&self, unit: &Range<u64>) -> bool {
+        self.next_allocated(unit.start).is_some_and(|it| it.start < unit.end)
+            && self.knows_its_holes()
+    }
+
+    fn stored_at(&self, unit: &Range<u64>) -> Option<Offset> {
+        let ranges = || disk_ranges(&self.inode, unit.start * PAGE, unit.end * PAGE);
+        Some(self.is_stored(unit).then(ranges)?.first()?.0)
+    }
+
+    fn unit_space(&self, unit: &Range<u64>, shared: Option<&BlockCopies>) -> u64 {
+        if let Some(shared) = shared {
+            if self.stored_at(unit).is_some_and(|at| shared.is_known(at)) { 0 } else { BLOCK }
+        } else if self.is_stored(unit) {
             0
         } else if InternalBug::ChargePages.is_enabled() {
             PAGE

@@ -1,7 +1,7 @@
 //! The blocks that a mount's changes make the servers copy, because a snapshot keeps the old version.
 //!
 //! Only the first change of a block after a snapshot copies it. File data pays for that with each dirty
-//! page. This module counts the rest: metadata, and blocks of which only a part is discarded.
+//! block that is not known to be changed already. This module counts the rest: metadata, and blocks of which only a part is discarded.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -18,6 +18,7 @@ pub(crate) struct BlockCopies {
     awaited: VecDeque<u64>,
     /// A copy was refused since the last payment.
     was_refused: bool,
+    generation: u64,
 }
 
 impl BlockCopies {
@@ -25,17 +26,17 @@ impl BlockCopies {
         self.known.contains(&(at.0 / BLOCK))
     }
 
-    /// Notes that no snapshot keeps the block at `at`.
-    pub(crate) fn add_own(&mut self, at: Offset) {
-        if self.known.len() == MAX_KNOWN_BLOCKS {
+    /// Notes that no snapshot keeps these blocks.
+    pub(crate) fn add_own(&mut self, blocks: &[Offset]) {
+        if self.known.len() + blocks.len() > MAX_KNOWN_BLOCKS {
             self.known.clear();
         }
-        self.known.insert(at.0 / BLOCK);
+        self.known.extend(blocks.iter().map(|at| at.0 / BLOCK));
     }
 
     /// Notes that the change after `last_change` has paid for a copy of the block at `at`.
     pub(crate) fn add_paid(&mut self, at: Offset, last_change: u64) {
-        self.add_own(at);
+        self.add_own(&[at]);
         self.awaited.push_back(last_change);
         self.was_refused = false;
     }
@@ -48,6 +49,12 @@ impl BlockCopies {
     /// Call when a snapshot may have been taken.
     pub(crate) fn forget_known(&mut self) {
         self.known.clear();
+        self.generation += 1;
+    }
+
+    /// Changes whenever a snapshot may have been taken.
+    pub(crate) const fn generation(&self) -> u64 {
+        self.generation
     }
 
     /// Ends the wait for the copies that a checkpoint of the changes up to `checkpointed` has made.

@@ -179,7 +179,12 @@ impl Volume {
         Mount { fs, clerk, disk }
     }
 
-    async fn start(&self, clerk: Arc<Clerk>, disk: Arc<dyn VirtualDisk>, config: Config) -> Mount {
+    pub(crate) async fn start(
+        &self,
+        clerk: Arc<Clerk>,
+        disk: Arc<dyn VirtualDisk>,
+        config: Config,
+    ) -> Mount {
         self.attach(self.unattached(clerk, disk, config)).await
     }
 

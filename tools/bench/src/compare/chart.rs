@@ -1,6 +1,6 @@
 //! Draws Plumeria's speed relative to its peers as an SVG bar chart on a logarithmic scale.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{
     results::{Kind, Measurement, System},
@@ -59,7 +59,7 @@ pub(super) fn render(tables: &[(&str, Vec<Measurement>)]) -> String {
     chart.into_string() + "\n"
 }
 
-fn draw_section(title: &str, rows: &[&Measurement], top: usize) -> Markup {
+fn draw_section(title: &str, rows: &[&Measurement], top: usize) -> Html {
     let first = top + SECTION_HEADER_HEIGHT;
     let bottom = first + rows.len() * ROW_HEIGHT;
     let panels = PANELS.iter().filter(|panel| rows.iter().any(|one| one.speed(panel.0).is_some()));
@@ -91,7 +91,7 @@ fn draw_section(title: &str, rows: &[&Measurement], top: usize) -> Markup {
     }
 }
 
-fn draw_bar(speed: f64, center: f64, top: usize) -> Markup {
+fn draw_bar(speed: f64, center: f64, top: usize) -> Html {
     let length = bar_length(speed);
     // The label of a loss is right of the axis, where the row is empty.
     let label = center + length.max(0.0) + 4.0;

@@ -231,8 +231,8 @@ impl VirtualDisk for ObservedDisk {
         self.disk.has_snapshots().await
     }
 
-    async fn is_own_block(&self, at: Offset) -> bool {
-        self.disk.is_own_block(at).await
+    async fn own_blocks_near(&self, at: Offset) -> Vec<Offset> {
+        self.disk.own_blocks_near(at).await
     }
 
     fn flow(
