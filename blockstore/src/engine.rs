@@ -43,7 +43,7 @@ mod digests;
 mod dir;
 mod discards;
 mod files;
-mod foreign;
+pub(crate) mod foreign;
 pub(crate) mod halves;
 mod handles;
 mod index;

@@ -5,8 +5,8 @@ use std::{io, path::Path, time::Duration};
 pub use crate::credit::Credit;
 pub use crate::engine::{
     config::EngineOptions,
-    halves::{MOVED as HALF_ENTRIES, half_in, missing_half, recorded_half},
-    space::compaction_room,
+    halves::{MOVED as HALF_ENTRIES, half_in, is_half, missing_half, recorded_half},
+    space::reserve_of,
 };
 pub use crate::flow::{Direction, Flow};
 pub use crate::map::api::{MapReply, MapRequest};

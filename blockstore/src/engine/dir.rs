@@ -159,7 +159,7 @@ impl Dir {
                 )));
             }
             foreign::check(&**disk, path)?;
-            halves::remove(&**disk, path, &[halves::RECORD])
+            foreign::remove(&**disk, path, &[halves::RECORD])
                 .map_err(|error| unusable(path, &error))?;
             (random_id(world), None)
         };

@@ -14,7 +14,12 @@ use std::{
 use serde::{Deserialize, Serialize};
 use world::{Disk, File, OpenMode, World};
 
-use super::{ballast, files::METADATA_DIR, probe::unusable};
+use super::{
+    ballast,
+    files::METADATA_DIR,
+    foreign::{remove, remove_if_empty},
+    probe::unusable,
+};
 use crate::{ids::ServerId, protocol::map_file, store::StoreError};
 
 pub(super) const RECORD: &str = "fast";
@@ -23,6 +28,7 @@ pub(super) const STAMP: &str = "map";
 /// What is in the fast half if there is one, and otherwise in the data directory. No part of the API.
 pub const MOVED: [&str; 6] =
     [METADATA_DIR, "index", "index.damaged", "journal.0", "journal.1", "journals"];
+const LABEL_TITLE: &str = "plumeria fast half\n";
 const COPY_BYTES: u64 = 4 << 20;
 
 /// The contents of [`RECORD`].
@@ -48,6 +54,14 @@ pub(super) struct Owner {
 #[must_use]
 pub fn half_in(fast: &Path, server: ServerId) -> PathBuf {
     fast.join(format!("block-{server}"))
+}
+
+/// Whether `dir` is the fast half of any server. Blocks. No part of the API.
+#[must_use]
+pub fn is_half(disk: &dyn Disk, dir: &Path) -> bool {
+    let mut title = [0; LABEL_TITLE.len()];
+    let label = disk.open(&dir.join(LABEL), OpenMode::Read);
+    label.and_then(|it| it.read_exact_at(&mut title, 0)).is_ok() && title == LABEL_TITLE.as_bytes()
 }
 
 /// Where the data directory `dir` has its fast half, if it has one. Blocks. No part of the API.
@@ -199,7 +213,11 @@ impl Move<'_> {
             None => remove(disk, self.dir, &[RECORD])?,
         }
         match self.from {
-            Some(old) => disk.remove_all(old)?,
+            Some(old) => {
+                let others = [ballast::NAME, STAMP, "map.new", "lock", "owner.new", LABEL];
+                remove(disk, old, &[&MOVED[..], &others].concat())?;
+                remove_if_empty(disk, old);
+            }
             None => remove(disk, self.dir, &[&MOVED[..], &[ballast::NAME]].concat())?,
         }
         Ok(self.target.map(|(half, _)| half))
@@ -209,7 +227,7 @@ impl Move<'_> {
 /// Makes `path` an empty half of `owner`. It may hold what an earlier disk of that server has left.
 fn claim(world: &World, owner: Owner, path: &Path) -> io::Result<(FastHalf, Record)> {
     let (disk, Owner { cluster, server, directory, copy }) = (&*world.disk, owner);
-    let server_lines = format!("plumeria fast half\ncluster {cluster:032x}\nserver {server}\n");
+    let server_lines = format!("{LABEL_TITLE}cluster {cluster:032x}\nserver {server}\n");
     let parent = path.parent().filter(|it| disk.exists(it));
     let parent = parent.ok_or_else(|| io::Error::other("the directory above it does not exist"))?;
     let is_free = match disk.read(&path.join(LABEL)) {
@@ -238,25 +256,28 @@ pub(crate) fn abandon(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     remove(disk, dir, &[RECORD])
 }
 
-/// Durably removes those of `names` that exist in `dir`.
-pub(super) fn remove(disk: &dyn Disk, dir: &Path, names: &[&str]) -> io::Result<()> {
-    let found: Vec<_> = names.iter().map(|it| dir.join(it)).filter(|it| disk.exists(it)).collect();
-    found.iter().try_for_each(|path| disk.remove(path).or_else(|_| disk.remove_all(path)))?;
-    if found.is_empty() { Ok(()) } else { disk.sync_dir(dir) }
-}
-
-/// Copies a file, or a directory with its files, and syncs the copy.
+/// Copies a file, or the files directly in a directory, and syncs the copy. A server makes no deeper
+/// directories, so those are somebody else's.
 fn copy(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
-    match disk.list(from) {
-        Err(error) if error.kind() == io::ErrorKind::NotADirectory => {}
-        entries => {
-            disk.create_dir_all(to)?;
-            for entry in entries? {
-                copy(disk, &entry, &to.join(entry.file_name().unwrap_or_default()))?;
-            }
-            return disk.sync_dir(to);
+    let Some(entries) = entries_of(disk, from)? else { return copy_file(disk, from, to) };
+    disk.create_dir_all(to)?;
+    for entry in entries {
+        if entries_of(disk, &entry)?.is_none() {
+            copy_file(disk, &entry, &to.join(entry.file_name().unwrap_or_default()))?;
         }
     }
+    disk.sync_dir(to)
+}
+
+/// `None` if `path` is a file.
+fn entries_of(disk: &dyn Disk, path: &Path) -> io::Result<Option<Vec<PathBuf>>> {
+    match disk.list(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotADirectory => Ok(None),
+        entries => entries.map(Some),
+    }
+}
+
+fn copy_file(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
     let (source, target) = (disk.open(from, OpenMode::Read)?, disk.open(to, OpenMode::Create)?);
     let (size, mut buffer) = (source.size()?, Vec::new());
     for offset in (0..size).step_by(COPY_BYTES as usize) {

@@ -7,7 +7,7 @@ use world::{World, disk::Sharers};
 
 use super::{EngineConfig, EngineCore, index, rows::UNIT_SLOTS};
 use crate::{
-    disk::{BLOCK, Space},
+    disk::{BLOCK, MIN_RESERVE, Space},
     store::{Usage, overlay::Key},
 };
 
@@ -22,14 +22,22 @@ const INDEXED_BYTES: u64 = 256;
 /// What the fast half keeps free for the logs of its index and for journals, in multiples of the dirty
 /// limit.
 const FAST_RESERVE_FACTOR: u64 = 4;
+/// How far the files of one server can grow without new data: 32 MiB for the engine's journal, 64 MiB
+/// for the logs of the index, and 256 MiB for the replicas of the mounts' journals.
+const MAX_LOG_GROWTH: u64 = 352 << 20;
 
 /// The most that the compactions of an index need at a time, whatever its size.
 const MAX_COMPACTION_BYTES: u64 = 4 << 30;
 
-/// The free space that the index of a disk of this size needs for its compactions. No part of the API.
-#[must_use]
-pub fn compaction_room(disk_bytes: u64) -> u64 {
+/// The free space that the index of a disk of this size needs for its compactions.
+fn compaction_room(disk_bytes: u64) -> u64 {
     (disk_bytes / 1024).min(MAX_COMPACTION_BYTES)
+}
+
+/// The space that file data cannot use on a disk of this size. No part of the API.
+#[must_use]
+pub fn reserve_of(disk_bytes: u64) -> u64 {
+    compaction_room(disk_bytes).max(MIN_RESERVE)
 }
 
 /// Registers this server among those of its cluster on the same file system.
@@ -101,13 +109,13 @@ impl EngineCore {
         self.has_free_space(2)
     }
 
-    /// Whether metadata may take more of the fast half. It gets only what the index cannot need, even
-    /// if the disk fills up. The half may also be on the disk's own file system.
+    /// Whether metadata may take more of the fast half. Its slots are never returned, so it gets only
+    /// what the logs and the index cannot need, even if the disk fills up. The half may also be on the
+    /// disk's own file system.
     pub(super) fn has_room_for_metadata(&self) -> bool {
         let disk = self.world.disk.space(&self.config.dir).unwrap_or_default();
-        let indexable = self.indexable_bytes() / self.servers_beside_index();
-        self.dir.fast_half().is_some()
-            && indexable >= disk.free + UNIT_SLOTS * BLOCK * INDEXED_BYTES
+        let needed = MAX_LOG_GROWTH + disk.free / INDEXED_BYTES + UNIT_SLOTS * BLOCK;
+        self.fast_space().is_some_and(|half| half.free / self.servers_beside_index() >= needed)
             && self.has_room_for_runs()
     }
 
@@ -127,17 +135,28 @@ impl EngineCore {
         sharers.as_ref().map_or(1, |sharers| sharers.count())
     }
 
-    /// How much more data the fast half can index, if there is one.
-    fn indexable_bytes(&self) -> u64 {
-        self.fast_space().map_or(u64::MAX, |space| space.free.saturating_mul(INDEXED_BYTES))
+    /// The free space of the fast half, as the free space of the disk that it stands for. The two
+    /// reserves correspond, so that a server passes the same thresholds whichever half fills up. Each
+    /// byte beyond the reserve can index [`INDEXED_BYTES`].
+    fn free_by_fast_half(&self) -> u64 {
+        let Some(half) = self.dir.fast_half() else { return u64::MAX };
+        let free = self.world.disk.space(half).unwrap_or_default().free;
+        let disk = self.world.disk.space(&self.config.dir).unwrap_or_default();
+        let reserve = self.fast_reserve(disk.total);
+        let within = u128::from(free.min(reserve)) * u128::from(reserve_of(disk.total));
+        let beyond = free.saturating_sub(reserve).saturating_mul(INDEXED_BYTES);
+        beyond.saturating_add((within / u128::from(reserve.max(1))) as u64)
+    }
+
+    fn fast_reserve(&self, disk_bytes: u64) -> u64 {
+        compaction_room(disk_bytes).max(self.config.dirty_limit.saturating_mul(FAST_RESERVE_FACTOR))
     }
 
     /// The space of the fast half without its reserve.
     pub(super) fn fast_space(&self) -> Option<Space> {
         let half = self.world.disk.space(self.dir.fast_half()?).unwrap_or_default();
         let disk = self.world.disk.space(&self.config.dir).unwrap_or_default();
-        let reserve =
-            compaction_room(disk.total).max(self.config.dirty_limit * FAST_RESERVE_FACTOR);
+        let reserve = self.fast_reserve(disk.total);
         Some(Space {
             total: half.total.saturating_sub(reserve),
             free: half.free.saturating_sub(reserve),
@@ -164,7 +183,7 @@ impl EngineCore {
         let sample = self.sample();
         let free = (sample.disk.free + sample.spare)
             .saturating_sub(sample.pending)
-            .min(self.indexable_bytes());
+            .min(self.free_by_fast_half());
         let space = Space { total: sample.disk.total, free };
         Usage { space, slots: sample.used_slots, dirty: sample.dirty }
     }
@@ -177,7 +196,7 @@ impl EngineCore {
             if self.dir.fast_half().is_some() { 0 } else { self.ballast.held_by_all(servers) };
         let free = sample.disk.free + ballast;
         let indexable =
-            self.indexable_bytes().saturating_sub(reserve) / self.servers_beside_index();
+            self.free_by_fast_half().saturating_sub(reserve) / self.servers_beside_index();
         // Preallocation or another program may have taken part of the reserve. The servers then
         // make up for equal parts of the deficit with their spare slots.
         let share = free.saturating_sub(reserve) / servers;

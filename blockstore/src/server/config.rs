@@ -24,6 +24,6 @@ impl ServerConfig {
     /// The default limits.
     #[must_use]
     pub fn new(server: ServerId, address: Address) -> Self {
-        Self { server, address, reserve: 256 << 20, few: 32, page: 8192 }
+        Self { server, address, reserve: crate::disk::MIN_RESERVE, few: 32, page: 8192 }
     }
 }

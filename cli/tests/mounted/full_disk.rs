@@ -19,10 +19,10 @@ const MIB: usize = 1 << 20;
 const ENOSPC: i32 = 28;
 
 /// A small memory-backed file system, unmounted on drop.
-struct SmallDisk(PathBuf);
+pub(crate) struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    fn mount(path: PathBuf, size: &str) -> Self {
+    pub(crate) fn mount(path: PathBuf, size: &str) -> Self {
         Self::mount_type(path, "tmpfs", size)
     }
 

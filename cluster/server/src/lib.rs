@@ -20,6 +20,7 @@ pub mod dev;
 pub mod doctor;
 pub mod drain;
 mod events;
+mod nesting;
 pub mod node;
 pub mod recover;
 pub mod repair;

@@ -156,25 +156,6 @@ fn old_image_of_either_half_counts_as_old_and_is_scrubbed() {
 }
 
 #[test]
-fn server_offers_no_more_than_its_half_can_index() {
-    on_runtime(|world, dir| {
-        let host = Host::default();
-        // Servers of the same cluster in other tests would share the space.
-        let cluster = u128::from(std::process::id()) << 8 | 128;
-        let config = EngineConfig { cluster, ..settings(&dir.join("disk")) };
-        let engine = host.open_with(world, config, Some(dir.join("ssd"))).unwrap();
-        // Both devices report this space.
-        for (total, free_mib, usable_mib) in
-            [(1 << 36, 1000, 1000), (1 << 36, 128, 0), (1 << 40, 1000, 0), (1 << 50, 5000, 5000)]
-        {
-            host.disk.set_space(world::disk::Space { total, free: free_mib << 20 });
-            let free = [engine.usage().space.free, engine.offer(0).free];
-            assert_eq!(free, [usable_mib << 20; 2]);
-        }
-    });
-}
-
-#[test]
 fn metadata_is_on_the_half_while_that_has_room_and_its_slots_are_reused() {
     on_runtime(|world, dir| {
         let host = Host::default();
@@ -238,6 +219,91 @@ fn disk_that_gives_up_its_half_starts_empty() {
             super::super::halves::abandon(&*world.disk, &dir.join("disk")).unwrap();
             let engine = open_at(&host, world, dir, wanted).unwrap();
             assert_eq!((engine.usage().slots, engine.map_stamp()), (0, Ok(None)));
+        });
+    }
+}
+
+#[test]
+fn only_the_servers_own_entries_are_deleted() {
+    let foreign =
+        ["notes", "sub/1", "index/notes", "index/sub/1", "journals/notes", "journals/9/1"];
+    // The last two halves lie inside a directory that the move empties.
+    let moves = [("", "a"), ("a", "b"), ("a", ""), ("a", "a/a"), ("", "disk/journals/a")];
+    for (from, to) in moves {
+        on_runtime(|world, dir| {
+            let host = Host::default();
+            store(&open_at(&host, world, dir, from).unwrap(), 1);
+            let places = ["disk", from].into_iter().filter(|it| !it.is_empty());
+            let files: Vec<_> =
+                places.flat_map(|it| foreign.map(|name| dir.join(it).join(name))).collect();
+            for file in &files {
+                std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+                std::fs::File::create_new(file).unwrap();
+            }
+            for _ in 0..2 {
+                let engine = open_at(&host, world, dir, to).unwrap();
+                assert_eq!(engine.fast_half().is_none(), to.is_empty(), "{from} to {to}");
+                assert_eq!(read(&engine, METADATA, BLOCK as usize), pattern(BLOCK, 7));
+                assert_eq!(read(&engine, CHUNK, PAGE as usize), pattern(PAGE, 1));
+            }
+            let old = dir.join(if from.is_empty() { "disk" } else { from });
+            assert!(!old.join("index/CURRENT").exists() && !old.join("journal.0").exists());
+            super::super::halves::abandon(&*world.disk, &dir.join("disk")).unwrap();
+            for file in &files {
+                assert!(file.exists(), "{from} to {to}: {}", file.display());
+            }
+        });
+    }
+}
+
+/// Makes the directory `ssd` report `free` bytes, and the disk 32 of 64 GiB.
+fn set_free_on_ssd(host: &Host, free: u64) {
+    let disk = Arc::downgrade(&host.disk);
+    host.disk.intercept(move |call| {
+        if let (Operation::Space, Some(disk)) = (call.operation, disk.upgrade()) {
+            let free = if call.path.ends_with("ssd") { free } else { 1 << 35 };
+            disk.set_space(world::disk::Space { total: 1 << 36, free });
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn reserve_of_the_half_stands_for_that_of_the_disk() {
+    on_runtime(|world, dir| {
+        let host = Host::default();
+        // Servers of the same cluster in other tests would share the space.
+        let cluster = u128::from(std::process::id()) << 8 | 129;
+        let config = EngineConfig { cluster, ..settings(&dir.join("disk")) };
+        let engine = host.open_with(world, config, Some(dir.join("ssd"))).unwrap();
+        // The half has a reserve of 128 MiB, and the disk one of 256 MiB.
+        for (ssd_mib, free_mib) in [(1000, 32 << 10), (129, 512), (128, 256), (96, 192), (0, 0)] {
+            set_free_on_ssd(&host, ssd_mib << 20);
+            assert_eq!(engine.usage().space.free >> 20, free_mib, "{ssd_mib}");
+            assert_eq!(engine.offer(256 << 20).free >> 20, free_mib.saturating_sub(256));
+        }
+        // Larger disks have reserves of a thousandth, and at most 4 GiB. Both devices report this space.
+        host.disk.intercept(|_| Ok(()));
+        for (total, free_mib, offered_mib) in [(1 << 40, 1000, 0), (1 << 50, 5000, 904)] {
+            host.disk.set_space(world::disk::Space { total, free: free_mib << 20 });
+            assert_eq!(engine.offer(crate::internal::reserve_of(total)).free, offered_mib << 20);
+        }
+    });
+}
+
+#[test]
+fn metadata_leaves_room_for_the_journals_and_the_logs() {
+    // The reserve takes 128 MiB, and the index of the disk's free space as much.
+    for (ssd_mib, is_on_half) in [(300, false), (600, false), (700, true)] {
+        on_runtime(|world, dir| {
+            let host = Host::default();
+            set_free_on_ssd(&host, ssd_mib << 20);
+            let cluster = u128::from(std::process::id()) << 8 | 130;
+            let config = EngineConfig { cluster, ..settings(&dir.join("disk")) };
+            let engine = host.open_with(world, config, Some(dir.join("ssd"))).unwrap();
+            write(&engine, METADATA, &pattern(BLOCK, 7), 1);
+            engine.close(true).unwrap();
+            assert_eq!(dir.join("ssd/extents.metadata/33554432").exists(), is_on_half, "{ssd_mib}");
         });
     }
 }

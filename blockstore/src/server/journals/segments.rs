@@ -121,7 +121,7 @@ impl Segments {
         let disk = &world.disk;
         let paths = if disk.exists(&directory) { disk.list(&directory)? } else { Vec::new() };
         let mut found = Vec::new();
-        for path in paths {
+        for path in paths.into_iter().filter(|it| crate::engine::foreign::is_server_file(it)) {
             let file = disk.open(&path, OpenMode::Write)?;
             if !InternalBug::TrustCachedFrames.is_enabled() {
                 make_durable(&*file)?;

@@ -95,6 +95,9 @@ impl DataDir {
         let context =
             |action: &str| format!("cannot {action} the data directory {}", dir_path.display());
         reject_foreign_directory(dir_path)?;
+        if !dir_path.join("plumeria.toml").is_file() {
+            crate::nesting::check_outside(world, dir_path)?;
+        }
         if options.processes
             && std::path::absolute(dir_path).is_ok_and(|path| path.to_str().is_none())
         {

@@ -141,7 +141,7 @@ pub async fn init(
         }
         _ => Authority::create(cluster, now).map_err(nodes::Error::from)?,
     };
-    preflight::check_directory(&dir, &plan)?;
+    preflight::check_directory(world, &dir, &plan)?;
     let _lock = lock_unchanged(&dir, None)?;
     let listeners = preflight::check_machine(world, &dir, &plan, None).await?;
     preflight::warn_if_unreachable(world, &listeners).await;
@@ -284,7 +284,7 @@ pub async fn join(
         return Ok(Setup::unchanged(dir, settings.clone()));
     }
     if existing.is_none() {
-        preflight::check_directory(&dir, &plan)?;
+        preflight::check_directory(world, &dir, &plan)?;
     }
     if !machine.skip_fuse_check {
         preflight::check_fuse(&plan)?;

@@ -5,7 +5,7 @@ use std::{os::unix::fs::MetadataExt as _, path::Path, sync::Arc, time::Duration}
 use blockstore::{
     engine::{Engine, EngineConfig},
     ids::ServerId,
-    internal::{EngineOptions, compaction_room},
+    internal::{EngineOptions, recorded_half, reserve_of},
     protocol::{
         bulk::{BulkService, ConnectionPool},
         link::MapLink,
@@ -73,7 +73,15 @@ impl BlockServer {
         settings.versions = identity::versions();
         world::raise_descriptor_limit();
         let engine_world = world.clone();
-        let wanted = super::disk::fast_half(config);
+        let mut wanted = super::disk::fast_half(config);
+        if let Some(detail) =
+            wanted.as_ref().and_then(|it| super::limitations::volatile_half(it, &config.dir))
+        {
+            // The index stays where it is, even if an earlier release has put it there.
+            wanted = recorded_half(&*world.disk, &config.dir);
+            let remedy = Some("set `fast` to a directory on an SSD, or remove it".to_owned());
+            Limitation { detail, remedy }.report();
+        }
         let index_cache = config.index_cache.map(|mib| mib << 20);
         let options = EngineOptions {
             index_cache,
@@ -100,7 +108,7 @@ impl BlockServer {
         let listener = wire::listen(world, &endpoint.listen).await.or_fail(Kind::Failed, cannot)?;
         let address = endpoint.advertised(&listener.address());
         let mut settings = ServerConfig::new(id, address.clone());
-        settings.reserve = settings.reserve.max(compaction_room(store.usage().space.total));
+        settings.reserve = reserve_of(store.usage().space.total);
         let server = Server::start(world, settings, store, link, Arc::new(block_pool.clone()))
             .await
             .or_fail(Kind::Failed, cannot)?;

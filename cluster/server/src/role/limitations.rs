@@ -5,7 +5,7 @@ use std::path::Path;
 use fuse::KernelVersion;
 use monitor::internal::Limitation;
 use rustix::{
-    fs::{Mode, OFlags},
+    fs::{Mode, OFlags, major, minor},
     io::Errno,
 };
 use world::{OpenMode, World};
@@ -14,6 +14,8 @@ const CACHESTAT_SINCE: KernelVersion = KernelVersion(6, 5);
 /// The types that `statfs` reports.
 const BTRFS: u32 = 0x9123_683e;
 const ZFS: u32 = 0x2fc1_2fc1;
+const TMPFS: u32 = 0x0102_1994;
+const RAMFS: u32 = 0x8584_58f6;
 
 /// Examines the formatted directory `dir`. Blocks.
 pub(super) fn report(world: &World, dir: &Path) {
@@ -30,6 +32,31 @@ pub(crate) fn file_system(dir: &Path) -> Option<Limitation> {
         detail: format!("the disk {} is on {}", dir.display(), risk_of(stat.f_type as u32)?),
         remedy: Some("use ext4 or XFS, or never let this disk get nearly full".to_owned()),
     })
+}
+
+/// Says what is wrong if a restart of the machine would empty `fast`, but not `disk`.
+pub(crate) fn volatile_half(fast: &Path, disk: &Path) -> Option<String> {
+    (is_in_memory(fast) && !is_in_memory(disk)).then(|| {
+        format!(
+            "{} is in memory, so a reboot would delete the index without which the disk {} is useless",
+            fast.display(),
+            disk.display()
+        )
+    })
+}
+
+/// Whether `dir` is, or would be created, on tmpfs, on ramfs, or on a RAM disk.
+fn is_in_memory(dir: &Path) -> bool {
+    let dir = std::path::absolute(dir).unwrap_or_default();
+    let Some(dir) = dir.ancestors().find(|it| it.exists()) else { return false };
+    let is_ram_disk = |device: u64| {
+        let link = format!("/sys/dev/block/{}:{}", major(device), minor(device));
+        let target = std::fs::read_link(link).unwrap_or_default();
+        let name = target.file_name().unwrap_or_default().to_string_lossy();
+        name.starts_with("zram") || name.starts_with("ram")
+    };
+    rustix::fs::statfs(dir).is_ok_and(|it| [TMPFS, RAMFS].contains(&(it.f_type as u32)))
+        || rustix::fs::stat(dir).is_ok_and(|it| is_ram_disk(it.st_dev))
 }
 
 const fn risk_of(file_system: u32) -> Option<&'static str> {

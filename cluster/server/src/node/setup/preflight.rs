@@ -16,6 +16,7 @@ use wire::auth::{Grant, GrantKind};
 use world::{Address, Listener, OpenMode, World};
 
 use super::plan::Plan;
+use crate::{nesting, role::limitations};
 
 /// The free space that a disk needs for a block server's journal, its reserve and some data.
 const MIN_FREE_BYTES: u64 = 512 << 20;
@@ -34,7 +35,8 @@ pub(super) struct Listeners {
 }
 
 /// Refuses a directory without `node.toml` that holds foreign files or a node's data.
-pub(super) fn check_directory(dir: &NodeDir, plan: &Plan) -> Outcome {
+pub(super) fn check_directory(world: &World, dir: &NodeDir, plan: &Plan) -> Outcome {
+    nesting::check_outside(world, dir.path())?;
     if plan.disks.iter().any(|disk| disk.as_os_str().is_empty()) {
         warn_of_file_system(dir.path());
     }
@@ -142,6 +144,7 @@ pub(crate) fn check_disk(world: &World, disk: &Path) -> Outcome {
              `plumeria init --help` if the cluster has lost all its system disks"
         )));
     }
+    nesting::check_outside(world, disk)?;
     if let Some(entry) = entries(disk)?.first() {
         return Err(Failure::usage(format!(
             "the disk {shown} is not empty (it contains {}): pass a new directory on it",
@@ -159,12 +162,10 @@ pub(super) fn check_fast(world: &World, dir: &NodeDir, fast: &Path, new: &[&Path
     let shown = fast.display();
     let settings = dir.settings()?;
     let known: Vec<_> = settings.iter().flat_map(|it| it.block_servers()).collect();
-    let all = known.iter().map(|(_, disk)| *disk).chain(new.iter().copied());
-    if let Some(disk) = all.clone().find(|disk| fast.starts_with(disk)) {
-        let disk = disk.display();
-        return Err(Failure::usage(format!(
-            "--fast {shown} is inside the disk {disk}: pass a directory on an SSD"
-        )));
+    let all: Vec<&Path> = known.iter().map(|(_, disk)| *disk).chain(new.iter().copied()).collect();
+    nesting::check_fast(world, fast, dir.path(), &all)?;
+    if let Some(risk) = new.iter().find_map(|disk| limitations::volatile_half(fast, disk)) {
+        return Err(Failure::usage(format!("{risk}: pass a directory on an SSD")));
     }
     // A mistyped path would put the index on the system's disk.
     if let Some(parent) = fast.parent().filter(|it| !it.exists() && *it != dir.path()) {
@@ -225,7 +226,7 @@ pub(super) fn check_file_system(world: &World, disk: &Path) -> Outcome {
 
 /// Warns if `disk` is on a file system that behaves badly when it is full.
 pub(crate) fn warn_of_file_system(disk: &Path) {
-    crate::role::limitations::file_system(disk).into_iter().for_each(Limitation::report);
+    limitations::file_system(disk).into_iter().for_each(Limitation::report);
 }
 
 /// Refuses a `disk` that overlaps one of the `others`, and warns if they share a file system.
