@@ -112,11 +112,15 @@ impl NeedProvider {
                 self.await_write_back(retry, JOURNAL, self.journal.reduce_dirty_metadata()).await
             }
             Need::DataCredit(bytes) => {
-                ctx.with_deadline(deadline, DISK, self.space_grant.obtain_data_credit(bytes)).await
+                let deadline = retry.deadline.insert(deadline);
+                let obtain = self.space_grant.obtain_data_credit(bytes, || retry.pins.clear());
+                ctx.while_progressing(deadline, DISK, obtain).await
             }
             Need::OverwriteCredit(bytes, at) => {
-                let obtain = self.space_grant.obtain_overwrite_credit(bytes, at);
-                ctx.with_deadline(deadline, DISK, obtain).await
+                let deadline = retry.deadline.insert(deadline);
+                let unpin = || retry.pins.clear();
+                let obtain = self.space_grant.obtain_overwrite_credit(bytes, at, unpin);
+                ctx.while_progressing(deadline, DISK, obtain).await
             }
             Need::MetadataCredit(bytes) => {
                 ctx.with_deadline(deadline, DISK, self.space_grant.obtain_metadata_credit(bytes))

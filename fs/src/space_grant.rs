@@ -29,7 +29,7 @@ const RETURN_GRANT_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_RETRIES: u32 = 4;
 /// How often a mount that lacks space asks for the expiry of silent sessions.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
-/// Bounds all waits of one call. Freeing may need a lock that the waiting write has pinned.
+/// Bounds the waits of one call for freeing, which may need a lock that the waiting write has pinned.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 const MARGIN_DIVISOR: u64 = 8;
@@ -76,7 +76,12 @@ impl SpaceGrant {
 
     /// Raises the space credit to at least `bytes`, or fails with [`Error::NoSpace`]. It also returns if
     /// the change may need less now. Write-back and reclaim must not call this, because it waits for them.
-    pub(crate) async fn obtain_data_credit(&self, bytes: u64) -> Result<(), Error> {
+    /// `unpin` gives up the caller's locks before a long wait.
+    pub(crate) async fn obtain_data_credit(
+        &self,
+        bytes: u64,
+        unpin: impl FnOnce() + Send,
+    ) -> Result<(), Error> {
         let deadline = self.ctx.world.clock.now() + RETRY_TIMEOUT.min(self.ctx.config.patience / 2);
         for _ in 0..MAX_RETRIES {
             // Checked first, because the work may end between the refusal and its arrival.
@@ -88,6 +93,10 @@ impl SpaceGrant {
             }
             let Ok(result) = self.ctx.world.until(deadline, self.finish_space_changes()).await
             else {
+                // A slow disk is no reason for ENOSPC.
+                unpin();
+                self.wait_for_busy_files().await?;
+                self.write_dirty_data().await?;
                 break;
             };
             result?;
@@ -105,10 +114,11 @@ impl SpaceGrant {
         &self,
         bytes: u64,
         at: Offset,
+        unpin: impl FnOnce() + Send,
     ) -> Result<(), Error> {
         match self.request_credit(bytes, Margin::ByUnwrittenData).await {
             Err(Error::NoSpace) if self.notice_own_block(at).await => Ok(()),
-            Err(Error::NoSpace) => self.obtain_data_credit(bytes).await,
+            Err(Error::NoSpace) => self.obtain_data_credit(bytes, unpin).await,
             result => result,
         }
     }
@@ -253,6 +263,13 @@ impl SpaceGrant {
 
     /// Frees deleted and truncated files, and writes dirty data and inline pages to their extents.
     async fn finish_space_changes(&self) -> Result<(), Error> {
+        self.wait_for_busy_files().await?;
+        // The reclaim task retries and logs a failure.
+        let _ = self.reclaim.spawn()?.await;
+        self.write_dirty_data().await
+    }
+
+    async fn wait_for_busy_files(&self) -> Result<(), Error> {
         let mut busy: Vec<InodeNo> = {
             let state = self.ctx.state.lock();
             state
@@ -267,9 +284,10 @@ impl SpaceGrant {
                 busy.retain(|ino| state.cache.is_busy(*ino));
                 busy.is_empty()
             })
-            .await?;
-        // The reclaim task retries and logs a failure.
-        let _ = self.reclaim.spawn()?.await;
+            .await
+    }
+
+    async fn write_dirty_data(&self) -> Result<(), Error> {
         let dirty: Vec<InodeNo> = writable(&self.ctx.state.lock()).collect();
         self.writeback.write_back(dirty).await?;
         if awaits_checkpoint(&self.ctx.state.lock()) {

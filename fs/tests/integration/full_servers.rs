@@ -10,7 +10,7 @@ use fs::{Allocate, Error, InodeNo, SetAttributes, freeze::Freeze};
 use lockservice::clerk::NoopHolder;
 use world::internal::testing::virtual_time;
 
-use crate::common::{ME, Mount, ROOT, Rng, Volume};
+use crate::common::{ME, Mount, ROOT, Rng, SlowChains, Volume};
 
 const CAPACITY: u64 = 24 << 20;
 
@@ -262,4 +262,30 @@ async fn fallocate_needs_space_only_for_holes() {
         assert_eq!(reserve(0..20).await, Err(Error::NoSpace), "{case}");
         mount.fs.close().await.unwrap();
     }
+}
+
+/// Data that is being written back counts twice, so the write must wait for its end.
+#[virtual_time]
+#[test]
+async fn slow_write_back_causes_no_refusal() {
+    const BLOCKS: u64 = CAPACITY / BLOCK * 3 / 4;
+    let volume = Volume::on(MemoryDisk::with_slots(CAPACITY, 4 << 20)).await;
+    let config = fs::Config { patience: Duration::from_secs(60), ..fs::Config::default() };
+    let (mount, disk) = volume.mount_faulty_with(config).await;
+    let world = volume.world.clone();
+    let file = mount.file(ROOT, "file", b"").await;
+    let write = async |block| mount.fs.write(file, block * BLOCK, Bytes::from_static(b"x")).await;
+    for block in 0..BLOCKS {
+        write(block).await.unwrap();
+    }
+    *disk.slow_chains.lock() =
+        Some(SlowChains { world, bytes_per_second: 24 << 10, idle_at: [].into() });
+    let write_meanwhile = async {
+        while volume.disk.used() < CAPACITY / 2 {
+            volume.world.clock.sleep(Duration::from_millis(100)).await;
+        }
+        let other = mount.file(ROOT, "other", b"").await;
+        mount.fs.write(other, 0, Bytes::from(vec![1; 10 * BLOCK as usize])).await
+    };
+    assert_eq!(tokio::join!(mount.fs.sync(), write_meanwhile), (Ok(()), Ok(())));
 }
