@@ -323,6 +323,11 @@ world::seeded_bugs! {
             "the replicas of a machine in maintenance are reassigned while it is off",
             Test("cluster_schedules_pass_with_full_coverage")
         ),
+        BackfillTakesMargin(
+            "backfill-takes-margin",
+            "a repair or a drain fills its target up to the reserve",
+            Test("backfills_leave_the_margin_to_the_writers")
+        ),
         KeepFillingDisk(
             "keep-filling-disk",
             "a disk keeps its share of the groups although it is fuller than the others",

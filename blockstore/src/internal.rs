@@ -10,6 +10,7 @@ pub use crate::engine::{
 };
 pub use crate::flow::{Direction, Flow};
 pub use crate::map::api::{MapReply, MapRequest};
+pub use crate::protocol::room::{PausedBackfill, Room, RoomOfServer, Shortage, capacity};
 pub use crate::snapshot::undo::{DEFAULT_UNDO_LIMIT, NoUndo, UNDO_LIFETIME_SECONDS};
 pub use crate::store::lookups::{cache_miss, is_cache_only};
 pub use crate::timing::{DEFAULT_DEADLINE, JOURNAL_ATTEMPT_TIMEOUT, READ_ATTEMPT_TIMEOUT};

@@ -12,6 +12,8 @@
 //! - [`inventory`]: what a block server reports when the volume map is rebuilt.
 //! - `settings`: what an operator sets for the whole cluster while it serves.
 //! - `machines`: what the supervisor of a machine reports and learns.
+//! - `margins`: the free space that backfills leave to the writers.
+//! - `room`: whether all copies of the data fit above those margins.
 //! - `journal_loss`: journals without a read quorum, and the consent to recover them.
 //! - `rollback`: block servers that run on old images of their disks.
 
@@ -27,10 +29,12 @@ pub(crate) mod journal_loss;
 pub mod link;
 pub(crate) mod machines;
 pub(crate) mod map_file;
+pub(crate) mod margins;
 pub mod message;
 pub(crate) mod mutation;
 pub(crate) mod request;
 pub(crate) mod rollback;
+pub(crate) mod room;
 pub(crate) mod settings;
 
 pub use message::extended;

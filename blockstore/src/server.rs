@@ -12,7 +12,7 @@
 //! | background work | `resync`, `backfill`, `collect`, `verify`, `chunk_index`, `confirm`, `slow_peers`, `ended_sessions` |
 //! | client requests | `replication`, `reads`, `journals`, `changes`, `usage` |
 //! | calls | `members`, `local_member`, `peers`, `map_session` |
-//! | state | `context`, `lease`, `replicas`, `fences`, `stamps`, `space`, `reports`, `sync_latency` |
+//! | state | `context`, `lease`, `replicas`, `fences`, `stamps`, `space`, `backfill_room`, `reports`, `sync_latency` |
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -45,6 +45,7 @@ pub use handover::report_exit;
 pub(crate) use verify::{Batch, Defect};
 
 mod backfill;
+mod backfill_room;
 mod changes;
 mod chunk_index;
 mod collect;

@@ -66,6 +66,13 @@ groups:
         annotations:
           summary: "Placement groups lack a copy"
           description: "`plumeria status` shows the repair, or why there is none."
+      - alert: PlumeriaRepairPaused
+        expr: plumeria_health_problems{code="repair_paused"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A repair or a drain waits for room"
+          description: "`plumeria health` names the disk. Add a disk, or delete files or snapshots."
       - alert: PlumeriaDiskFilling
         expr: plumeria_block_server_free_bytes < 0.15 * plumeria_block_server_size_bytes
         for: 15m

@@ -150,6 +150,10 @@ define! {
     // Coordinators and block servers
     DISK_STALL: Gauge "plumeria_disk_stall_seconds" {directory}
         "For how long the server has been waiting for a small sync of its disk.";
+    DISK_INODES: Gauge "plumeria_disk_inodes" {directory}
+        "The inodes of the file system of each of the server's directories, if it has a limit.";
+    DISK_FREE_INODES: Gauge "plumeria_disk_free_inodes" {directory}
+        "The free inodes of that file system.";
     FAST_DISK_SIZE: Gauge "plumeria_fast_disk_size_bytes" {directory}
         "The size of the file system of a block server's fast half, without its reserve.";
     FAST_DISK_FREE: Gauge "plumeria_fast_disk_free_bytes" {directory}

@@ -9,6 +9,7 @@ pub(crate) mod identity;
 pub(crate) mod loss;
 pub(crate) mod machines;
 mod rollback;
+mod room;
 pub(crate) mod settings;
 
 use std::time::Duration;
@@ -164,6 +165,7 @@ pub(crate) fn heartbeat(x: &Heartbeat) -> pb::Heartbeat {
         confirmed: x.confirmed,
         ready: joined(&x.ready),
         owed: x.owed.iter().map(|(id, bytes)| pb::Owed { server: id.0, bytes: *bytes }).collect(),
+        stored: x.stored,
     }
 }
 
@@ -192,6 +194,7 @@ pub(crate) fn from_heartbeat(x: &pb::Heartbeat) -> Heartbeat {
         confirmed: x.confirmed,
         ready: from_joined(&x.ready),
         owed: x.owed.iter().map(|owed| (ServerId(owed.server), owed.bytes)).collect(),
+        stored: x.stored,
     }
 }
 
@@ -291,12 +294,18 @@ pub(crate) fn from_update(x: pb::News) -> Result<MapUpdate> {
 }
 
 pub(crate) fn granted(x: &LeaseGrant) -> pb::Granted {
-    pb::Granted { lease: nanos(x.lease), news: Some(update(&x.news)), rate: x.rate }
+    let margins = x.margins.as_ref().map(room::margins);
+    pb::Granted { lease: nanos(x.lease), news: Some(update(&x.news)), rate: x.rate, margins }
 }
 
 pub(crate) fn from_granted(x: pb::Granted) -> Result<LeaseGrant> {
     let news = x.news.ok_or_else(|| Malformed::missing("the update of a lease grant"))?;
-    Ok(LeaseGrant { lease: Duration::from_nanos(x.lease), news: from_update(news)?, rate: x.rate })
+    Ok(LeaseGrant {
+        lease: Duration::from_nanos(x.lease),
+        news: from_update(news)?,
+        rate: x.rate,
+        margins: x.margins.as_ref().map(room::from_margins),
+    })
 }
 
 pub(crate) fn view(x: &MapView) -> pb::Chart {

@@ -34,6 +34,7 @@ mod repairs;
 mod reports;
 mod requests;
 mod rollbacks;
+mod room;
 mod row_index;
 mod slow_leader;
 mod snapshots;

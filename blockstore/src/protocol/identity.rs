@@ -14,6 +14,7 @@ use crate::{
         journal_loss::JournalLoss,
         machines::{RefusedClone, ServerFailure},
         rollback::RolledBackServer,
+        room::{PausedBackfill, Room},
         settings::{Maintenance, Rates, Reweighting},
     },
 };
@@ -110,6 +111,12 @@ pub struct MapStatus {
     pub reweighting: Option<Reweighting>,
     /// See [`crate::internal::last_loss`].
     pub(crate) last_loss: u64,
+    /// No part of the API. Empty from a leader before version 10.
+    #[doc(hidden)]
+    pub room: Room,
+    /// No part of the API.
+    #[doc(hidden)]
+    pub paused_backfills: Vec<PausedBackfill>,
 }
 
 impl MapStatus {

@@ -20,6 +20,7 @@ use async_trait::async_trait;
 use world::{Address, Time};
 
 pub use super::chains::{Chain, FenceWatermark, KnownVersions, MapUpdate, Member, ReplicaState};
+use super::margins::Margins;
 use crate::{
     disk::{Fence, Space},
     ids::{ChainVersion, Group, Incarnation, ServerId},
@@ -86,6 +87,8 @@ pub struct Heartbeat {
     pub ready: Vec<(Group, ChainVersion, ServerId)>,
     /// The estimated backfill backlog in bytes for each joiner of this head's chains.
     pub owed: Vec<(ServerId, u64)>,
+    /// The bytes of the server's blocks. `None` before version 10.
+    pub stored: Option<u64>,
 }
 
 /// The reply to a heartbeat: a renewed lease.
@@ -97,6 +100,8 @@ pub struct LeaseGrant {
     pub news: MapUpdate,
     /// The server's backfill rate limit in bytes per second. Zero means unlimited.
     pub rate: u64,
+    /// The free space that backfills must leave on the server. `None` before version 10.
+    pub(crate) margins: Option<Margins>,
 }
 
 /// A failed request to the volume map.

@@ -49,6 +49,10 @@ const MIN_BLOCK_COST: usize = 16 << 10;
 /// After this many rounds the joiner is added anyway, even if the chain changes faster than it is
 /// copied.
 const MAX_ROUNDS: u32 = 8;
+/// After comparing a group for a joiner that lacks room, a head waits this many times as long before the
+/// next such comparison, up to the limit. A repair can be paused for weeks.
+const FULL_JOINER_PAUSE_FACTOR: u32 = 9;
+const MAX_FULL_JOINER_PAUSE: Duration = Duration::from_secs(120);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 
 /// The backfills of one head, and the limits that they share.
@@ -68,6 +72,8 @@ pub(super) struct Backfills {
     rate: watch::Sender<u64>,
     /// When the rate limit allows the next block.
     next_send: Mutex<Time>,
+    /// When the next group may be compared for a joiner that lacks room. Held during that comparison.
+    next_retry: tokio::sync::Mutex<Time>,
 }
 
 impl Backfills {
@@ -87,6 +93,7 @@ impl Backfills {
             batch_permits: Semaphore::new(MAX_BATCHES),
             rate: watch::Sender::new(0),
             next_send: Mutex::default(),
+            next_retry: tokio::sync::Mutex::default(),
         })
     }
 
@@ -187,10 +194,17 @@ impl Backfills {
         };
         let both = [me.clone(), joiner.clone()];
         let states = [ReplicaState::Serving, ReplicaState::Syncing];
+        let clock = &self.context.world.clock;
+        let mut retry_turn = None;
+        if is_full {
+            let next_retry = retry_turn.insert(self.next_retry.lock().await);
+            clock.sleep_until(**next_retry).await;
+        }
         // Counting has its own permits, so that the reported backlog covers all chains, and a
         // joiner that lacks nothing joins immediately.
         let mut permit = self.acquire_permit(&self.count_permits, replica, target).await?;
         for round in 1..=MAX_ROUNDS {
+            let began = clock.now();
             // The lists are read twice, to count the blocks without keeping the lists in memory.
             let mut merger = self.members.begin_comparison(replica, *version, &both).await?;
             let mut blocks = 0;
@@ -202,6 +216,10 @@ impl Backfills {
                 let deletions: Vec<Transfer> = transfers.extract_if(.., is_early).collect();
                 self.send_blocks(replica, *version, joiner, &members, &deletions).await?;
                 blocks += transfers.len();
+            }
+            if let Some(mut next_retry) = retry_turn.take() {
+                let pause = clock.now().since(began) * FULL_JOINER_PAUSE_FACTOR;
+                *next_retry = clock.now() + pause.min(MAX_FULL_JOINER_PAUSE);
             }
             tracing::debug!(
                 group = replica.group.0,

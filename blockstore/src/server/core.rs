@@ -6,6 +6,7 @@ use world::{Task, Time, World, internal::background, watch};
 
 use super::{
     backfill::Backfills,
+    backfill_room::BackfillRoom,
     changes,
     collect::Collector,
     config::ServerConfig,
@@ -60,6 +61,7 @@ pub(super) struct ServerCore {
     prober: Arc<PeerProber>,
     reports: Arc<Reports>,
     space: Arc<SpaceAdmission>,
+    backfill_room: Arc<BackfillRoom>,
     stamps: Arc<Stamps>,
     pub(super) sync_latency: Arc<SyncLatency>,
     pub(super) scrub_rate: watch::Sender<Option<u64>>,
@@ -115,7 +117,8 @@ impl ServerCore {
 
         let map = MapSession::new(&context, &link, &stamps, &space, config.address);
         let peers = Peers::new(&context, &dial);
-        let local = LocalMember::new(&context, &stamps, &space, config.page);
+        let backfill_room = BackfillRoom::new(&context, &space);
+        let local = LocalMember::new(&context, &stamps, &space, &backfill_room, config.page);
         let members = Members::new(&context, &peers, &local);
 
         let reads = Reads::new(&context, &peers, &stamps, &local, &members);
@@ -148,6 +151,7 @@ impl ServerCore {
             prober,
             reports,
             space,
+            backfill_room,
             stamps,
             sync_latency,
             scrub_rate: watch::Sender::new(None),
@@ -163,6 +167,7 @@ impl ServerCore {
             updates: Arc::clone(&self.updates),
             reports: Arc::clone(&self.reports),
             space: Arc::clone(&self.space),
+            backfill_room: Arc::clone(&self.backfill_room),
             fences: Arc::clone(&self.fences),
             backfills: Arc::clone(&self.backfills),
             ended: Arc::clone(&self.ended),

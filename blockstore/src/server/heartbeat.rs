@@ -6,6 +6,7 @@ use world::{Time, internal::background};
 
 use super::{
     backfill::Backfills,
+    backfill_room::BackfillRoom,
     context::Context,
     ended_sessions::EndedSessions,
     fences::FenceState,
@@ -17,7 +18,10 @@ use super::{
     stamps::Stamps,
     updates::MapUpdates,
 };
-use crate::protocol::link::{Answer, Call, Heartbeat, LinkError, Notice, RestartState, Verdict};
+use crate::{
+    disk::BLOCK,
+    protocol::link::{Answer, Call, Heartbeat, LinkError, Notice, RestartState, Verdict},
+};
 
 /// How often a server whose data keeps changing writes a newer stamp. Each write takes two syncs.
 const STAMPS_PER_LEASE: u32 = 5;
@@ -31,6 +35,7 @@ pub(super) struct Heartbeats {
     pub(super) updates: Arc<MapUpdates>,
     pub(super) reports: Arc<Reports>,
     pub(super) space: Arc<SpaceAdmission>,
+    pub(super) backfill_room: Arc<BackfillRoom>,
     pub(super) fences: Arc<FenceState>,
     pub(super) backfills: Arc<Backfills>,
     pub(super) ended: Arc<EndedSessions>,
@@ -66,6 +71,7 @@ impl Heartbeats {
             match answer {
                 Ok((Answer::Granted(granted), catalog)) => {
                     self.backfills.set_rate(granted.rate);
+                    self.backfill_room.set_margins(granted.margins);
                     self.reports.acknowledge_dropped(&dropped);
                     // Apply the update before the lease that depends on it. 5% of the lease is a
                     // margin for clock drift.
@@ -168,6 +174,7 @@ impl Heartbeats {
             equal,
             ready: self.reports.ready(),
             owed: self.backfills.backlog(),
+            stored: Some(usage.slots * BLOCK),
         })
     }
 }

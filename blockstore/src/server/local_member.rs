@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use world::Time;
 
-use super::{context::Context, space::SpaceAdmission, stamps::Stamps};
+use super::{backfill_room::BackfillRoom, context::Context, space::SpaceAdmission, stamps::Stamps};
 use crate::{
     bug::{self, Bug},
     chain::Phase,
@@ -25,6 +25,7 @@ pub(super) struct LocalMember {
     context: Arc<Context>,
     stamps: Arc<Stamps>,
     space: Arc<SpaceAdmission>,
+    backfill_room: Arc<BackfillRoom>,
     /// Limit on the blocks in one page of a block list.
     page: usize,
     batches: joining::Batches,
@@ -35,12 +36,14 @@ impl LocalMember {
         context: &Arc<Context>,
         stamps: &Arc<Stamps>,
         space: &Arc<SpaceAdmission>,
+        backfill_room: &Arc<BackfillRoom>,
         page: usize,
     ) -> Arc<Self> {
         Arc::new(Self {
             context: Arc::clone(context),
             stamps: Arc::clone(stamps),
             space: Arc::clone(space),
+            backfill_room: Arc::clone(backfill_room),
             page,
             batches: joining::Batches::default(),
         })
@@ -135,7 +138,10 @@ impl LocalMember {
         self.stamps.record().await;
         self.space.wait_for_memory(deadline).await?;
         let is_deletion = content.pages | content.lost == 0;
-        let full = !is_deletion && self.space.charge(BLOCK);
+        let is_joining = replica.machine.lock().phase() == Phase::Joining;
+        let full = !is_deletion
+            && (is_joining && !self.backfill_room.admits(group, chain, block).await?
+                || self.space.charge(BLOCK));
         let (installed, phase) = {
             let mut machine = replica.machine.lock();
             machine.check_version(chain)?;

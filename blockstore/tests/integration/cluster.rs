@@ -415,8 +415,13 @@ async fn full_server_is_not_backfilled() {
     let deadline = cluster.world.clock.now() + TIMEOUT;
     let add = Change::Add { server: ServerId(4), weight: 100, domain: String::new() };
     cluster.map.change(add, deadline).await.unwrap();
-    cluster.run_with(4, MemStore::new(4), u64::MAX).await;
+    // A drain is accepted only while there is room.
+    cluster.configure(Setting::RepairRate(Some(1))).await;
+    cluster.run(4, MemStore::new(4)).await;
     cluster.map.change(Change::Drain(ServerId(1)), deadline).await.unwrap();
+    let store = cluster.kill(4);
+    cluster.run_with(4, store, u64::MAX).await;
+    cluster.configure(Setting::RepairRate(None)).await;
     let left = async |cluster: &Cluster| {
         let servers = cluster.map.servers(deadline).await.unwrap();
         servers.iter().find(|info| info.server.0 == 1).map(|info| info.groups)

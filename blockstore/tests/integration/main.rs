@@ -13,6 +13,7 @@ mod memory;
 mod rates;
 mod returning;
 mod rollbacks;
+mod room;
 mod scrub;
 mod slow_links;
 mod suite;

@@ -185,7 +185,7 @@ impl Context<'_> {
             ));
         }
         let client = Client::find(&self.cluster)?;
-        server::internal::check_replacement(self.world, &client, old.0, self.timeout).await?;
+        server::internal::check_replacement(self.world, &client, old.0, new, self.timeout).await?;
         let (new, _) = self.add(new, disks.fast_half(&disk).configured.as_deref()).await?;
         self.remove(old).await?;
         self.output.json(&json!({ "role": "block", "node": new.server.0, "removed": old.0 }));

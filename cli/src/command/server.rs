@@ -158,8 +158,8 @@ async fn drain(world: &World, target: &ServerTarget, timeout: Duration, output: 
     let stall_message = |left: u32| {
         format!(
             "draining block server {} made no progress for {timeout:?} and continues in the \
-             background with {} left; `plumeria server ls` shows which servers are \
-             down or backfilling",
+             background with {} left; `plumeria health` says if a server is down or lacks \
+             room, and `plumeria server undrain` cancels the drain",
             target.server,
             output::count(left, "placement group")
         )

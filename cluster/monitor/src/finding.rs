@@ -177,6 +177,19 @@ pub enum Finding {
         /// The fault.
         fault: DiskFault,
     },
+    /// A repair or a drain waits, because its target has only the space that is kept for writers.
+    RepairPaused {
+        /// The number of the target.
+        node: u64,
+        /// Its free space.
+        free_bytes: u64,
+        /// The space that is kept.
+        margin_bytes: u64,
+        /// What remains to be copied to it.
+        backlog_bytes: u64,
+        /// The block servers whose drains wait.
+        draining: Vec<u64>,
+    },
     /// The network between two machines has a fault, although both run.
     Path {
         /// The machine or the process that calls.
@@ -200,6 +213,8 @@ pub enum DiskFault {
     Unverified,
     /// A coordinator has only this many bytes free.
     NearlyFull(u64),
+    /// It has only this many inodes free.
+    FewInodes(u64),
 }
 
 /// What is wrong with a network path.

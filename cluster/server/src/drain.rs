@@ -117,7 +117,8 @@ pub(crate) async fn remove_unless_restarting(
                 Kind::Failed,
                 format!(
                     "the drain made no progress for {} and continues in the background with \
-                     {}: see `plumeria server ls`, then repeat this command",
+                     {}: `plumeria health` says if a server is down or lacks room. Then repeat this \
+                     command, or cancel the drain with `plumeria server undrain`",
                     humantime::format_duration(timeout),
                     describe_backlog(groups, bytes)
                 ),

@@ -568,6 +568,18 @@ tests:
               description: "`plumeria health` names the machine and the disk."
   - interval: 1m
     input_series:
+      - {series: 'plumeria_health_problems{code="repair_paused"}', values: 0x10 1x120}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: PlumeriaRepairPaused}
+      - eval_time: 90m
+        alertname: PlumeriaRepairPaused
+        exp_alerts:
+          - exp_labels: {"code": "repair_paused", "severity": "warning"}
+            exp_annotations:
+              summary: "A repair or a drain waits for room"
+              description: "`plumeria health` names the disk. Add a disk, or delete files or snapshots."
+  - interval: 1m
+    input_series:
       - {series: 'plumeria_health_problems{code="coordinator_disk_full"}', values: 0x10 1x120}
     alert_rule_test:
       - {eval_time: 10m, alertname: PlumeriaCoordinatorDiskFull}

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{
-    Malformed, Result, empty_disk, from_address, from_uuid, machines, rollback, settings,
+    Malformed, Result, empty_disk, from_address, from_uuid, machines, rollback, room, settings,
     unversioned, uuid,
 };
 use crate::{
@@ -116,6 +116,8 @@ pub(crate) fn status(x: MapStatus) -> pb::MapStatus {
         filled: x.filled.iter().map(|id| id.0).collect(),
         waiting: x.waiting.into_iter().map(empty_disk::waiting).collect(),
         rolled_back: x.rolled_back.iter().map(rollback::server).collect(),
+        room: Some(room::room(x.room)),
+        paused_backfills: x.paused_backfills.iter().map(room::paused).collect(),
         journal_losses: x.journal_losses.iter().map(super::loss::loss).collect(),
     }
 }
@@ -149,6 +151,8 @@ pub(crate) fn from_status(x: pb::MapStatus) -> MapStatus {
         filled: x.filled.into_iter().map(ServerId).collect(),
         waiting: x.waiting.into_iter().map(empty_disk::from_waiting).collect(),
         rolled_back: x.rolled_back.into_iter().map(rollback::from_server).collect(),
+        room: x.room.map(room::from_room).unwrap_or_default(),
+        paused_backfills: x.paused_backfills.into_iter().map(room::from_paused).collect(),
         journal_losses: x.journal_losses.into_iter().map(super::loss::from_loss).collect(),
         refusals: x.refusals.into_iter().map(refusal).collect(),
     }

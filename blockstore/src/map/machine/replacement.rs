@@ -41,7 +41,8 @@ impl Map {
             && self.absent_replicas().any(|(group, _)| self.running(&self.rows[group]).len() < 2)
     }
 
-    fn absent_replicas(&self) -> impl Iterator<Item = (usize, ServerId)> {
+    /// The groups and servers of the replicas that [`Self::replace_absent`] would reassign.
+    pub(crate) fn absent_replicas(&self) -> impl Iterator<Item = (usize, ServerId)> {
         let is_absent = |(id, server): &(&ServerId, &Server)| {
             !server.up && !self.settings.is_in_maintenance(**id)
         };

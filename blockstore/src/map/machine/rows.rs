@@ -515,12 +515,12 @@ impl Map {
     }
 
     /// Whether the chain has too few members.
-    pub(super) fn is_short(&self, row: &Row) -> bool {
+    pub(crate) fn is_short(&self, row: &Row) -> bool {
         row.chain.len() < usize::from(self.replication)
     }
 
     /// The spare that is backfilled next.
-    pub(super) fn joiner(&self, row: &Row) -> Option<ServerId> {
+    pub(crate) fn joiner(&self, row: &Row) -> Option<ServerId> {
         row.spare.iter().copied().find(|spare| is_up(&self.servers, *spare))
     }
 

@@ -153,6 +153,8 @@ impl MapServer {
                 rolled_back: leader.rolled_back.list(view),
                 journal_losses: leader.blocked_recoveries.with_accepted_losses(view),
                 last_loss: map.last_loss,
+                room: super::room::measure(&leader.leases, view),
+                paused_backfills: super::room::paused_backfills(&leader.leases, view),
                 stamp: map.stamp(),
                 formatted: map.is_formatted(),
                 absent: map.absent().collect(),

@@ -46,8 +46,10 @@ impl MapServer {
                 check_drained(map, server).and(self.journals.check_removal(map, server))
             })
         })?;
+        let command = Command::Change(change.clone());
+        self.check_room(&command, deadline).await?;
         tracing::info!(?change, "applying an operator's change to the block servers");
-        self.propose(&Command::Change(change), deadline).await?;
+        self.propose(&command, deadline).await?;
         if let Some(server) = removed {
             // A version 4 map lets the server be added again, with incarnations from 1.
             self.leader.lock().leases.servers.remove(&server);
@@ -102,9 +104,11 @@ impl MapServer {
         };
         self.decide(|it, view| check_can_leave(&it.leases, view, &leaving))?;
         let changes_weights = matches!(setting, Setting::WeighBySize | Setting::AutomaticWeight(_));
-        tracing::info!(?setting, "applying an operator's change to the settings");
         let now = self.world.clock.wall().seconds;
-        self.propose(&Command::Configure { setting, now }, deadline).await?;
+        let command = Command::Configure { setting: setting.clone(), now };
+        self.check_room(&command, deadline).await?;
+        tracing::info!(?setting, "applying an operator's change to the settings");
+        self.propose(&command, deadline).await?;
         if changes_weights {
             self.balance(true, deadline).await?;
         }

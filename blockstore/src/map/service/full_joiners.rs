@@ -1,4 +1,4 @@
-//! Finds the servers whose backfill cannot end, because they stay full.
+//! Finds the servers whose backfill cannot end, because they stay full or at their margins.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,7 +7,7 @@ use std::{
 
 use world::Time;
 
-use super::{leases::Leases, local_map::View};
+use super::{leases::Leases, local_map::View, room::Target};
 use crate::{
     ids::ServerId,
     map::{capacity::has_room, machine::Command},
@@ -24,9 +24,11 @@ impl FullJoiners {
         let running = map.servers.iter().filter(|(_, server)| server.up && map.keeps_copies);
         let (mut with_room, mut full) = (BTreeSet::new(), BTreeMap::new());
         for (id, server) in running {
-            if has_room(leases.space(*id, server)) {
+            let Some(target) = Target::new(leases, view, *id) else { continue };
+            let is_full = !has_room(leases.space(*id, server));
+            if !is_full && target.is_above_margin() {
                 with_room.insert(*id);
-            } else if index.load(map, *id).missing > 0 {
+            } else if is_full && index.load(map, *id).missing > 0 || target.pause().is_some() {
                 full.insert(*id, self.0.get(id).copied().unwrap_or(now));
             }
         }

@@ -10,6 +10,7 @@ use super::{
     MapServer, disks, duplicates, handover, machines,
     peer_reports::{PeerReport, Symptom},
     reports,
+    room::Target,
 };
 use crate::{
     disk::{Fence, SpaceRequest},
@@ -111,6 +112,7 @@ impl MapService for MapServer {
             lease.confirmed = lease.confirmed.max(heartbeat.confirmed);
             (lease.space, lease.report.received) = (Some(heartbeat.space), received);
             lease.dirty = heartbeat.dirty_bytes;
+            lease.stored = heartbeat.stored.or(lease.stored);
         })?;
         if !knows_epochs {
             self.map.check_without_epochs(heartbeat.server)?;
@@ -120,7 +122,10 @@ impl MapService for MapServer {
             .map
             .with_index(|map, index| index.update_for(map, heartbeat.server, heartbeat.known));
         let rate = self.map.read(|map| map.settings.rates.repair).unwrap_or(self.config.rate);
-        Ok(LeaseGrant { lease: self.config.lease, news, rate })
+        let margins = self.decide(|leader, view| {
+            Target::new(&leader.leases, view, heartbeat.server).map(|target| target.margins())
+        });
+        Ok(LeaseGrant { lease: self.config.lease, news, rate, margins })
     }
 
     async fn news(

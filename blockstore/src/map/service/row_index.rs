@@ -82,7 +82,7 @@ impl RowIndex {
         self.by_server.get(&server).map_or(0, |rows| rows.changed)
     }
 
-    fn groups(&self, server: ServerId) -> impl Iterator<Item = u32> {
+    pub(super) fn groups(&self, server: ServerId) -> impl Iterator<Item = u32> {
         self.by_server.get(&server).into_iter().flat_map(|rows| &rows.groups).copied()
     }
 

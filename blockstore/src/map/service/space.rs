@@ -77,7 +77,7 @@ impl MapServer {
 
     /// Waits until all active servers have reported their space to this leader, at most for its
     /// first lease. The map has only the space at registration.
-    async fn wait_for_space_reports(&self, deadline: Time) -> Result<(), MapError> {
+    pub(super) async fn wait_for_space_reports(&self, deadline: Time) -> Result<(), MapError> {
         let limit = self.leader.lock().since + self.config.lease;
         if self.world.clock.now() >= limit {
             return Ok(());
@@ -103,7 +103,7 @@ impl MapServer {
 
     /// Asks the servers that are polling for a heartbeat and waits for them. Returns whether any
     /// server was asked.
-    async fn refresh_reports(&self, deadline: Time) -> Result<bool, MapError> {
+    pub(super) async fn refresh_reports(&self, deadline: Time) -> Result<bool, MapError> {
         let now = self.world.clock.now();
         let asked = self.decide(|it, view| it.leases.request_reports(view, |_| true));
         if asked.is_empty() {

@@ -75,6 +75,21 @@ impl Nodes {
         self.mounts.push(Mounted(self.machines.path(path)));
     }
 
+    /// Creates empty files on the file system at `path` until it has no inode left.
+    fn use_up_inodes(&self, path: &str) {
+        let other = self.machines.path(path).join("other");
+        fs::create_dir(&other).unwrap();
+        let create = |number: u32| fs::File::create(other.join(number.to_string())).is_ok();
+        assert!(!(0..1000).all(create));
+        let warning = format!("/{path}.* on a) has used .*% of its inodes");
+        eventually(|| self.try_sh(&format!("(plumeria health; true) | grep '{warning}'")));
+    }
+
+    fn expect_no_room(&self, command: &str) {
+        let refusal = self.try_sh(command).expect_err(command);
+        assert!(refusal.contains("MiB of space would be lacking"), "{refusal}");
+    }
+
     /// Keeps `b` from storing a new certificate, while its current one is fresh.
     fn make_certificates_read_only(&mut self) {
         self.sh("plumeria cert renew b");
@@ -200,6 +215,72 @@ fn remedies_restore_the_servers() {
     remedy_table::run(&mut nodes, SERVERS);
 }
 
+/// One machine with one copy. Its coordinator, its disk `large` and that disk's fast half `ssd` each have
+/// a file system with few inodes.
+const SMALL_DISKS: &[Row<Nodes>] = &[
+    Row {
+        cause: |it| it.use_up_inodes("large"),
+        problems: &[("disk_full", &[Do("without inodes", |it| it.sh("rm -r large/other"))])],
+    },
+    Row {
+        cause: |it| it.use_up_inodes("ssd"),
+        problems: &[("disk_full", &[Do("without inodes", |it| it.sh("rm -r ssd/other"))])],
+    },
+    Row {
+        cause: |it| it.use_up_inodes("a/coordinator"),
+        problems: &[(
+            "coordinator_disk_full",
+            &[Do("without inodes", |it| it.sh("rm -r a/coordinator/other"))],
+        )],
+    },
+    Row {
+        cause: |it| {
+            it.use_up_inodes("ssd");
+            kill(it.machines.child("a", "block"));
+            eventually(|| {
+                let summary =
+                    remedy_table::problem(&it.cluster(), "server_restarting")?.to_string();
+                summary.contains("free inode").then_some(()).ok_or(summary)
+            });
+        },
+        problems: &[("server_restarting", &[Do("correct that", |it| it.sh("rm -r ssd/other"))])],
+    },
+    Row {
+        cause: |it| {
+            it.sh(
+                "plumeria mount a mnt --detach && head -c 250M /dev/zero | tr '\\0' x > mnt/file",
+            );
+            it.sh("plumeria umount mnt");
+            it.mount("-t tmpfs -o size=520m tmpfs", "small");
+            it.expect_no_room("plumeria disk replace a large --with small");
+            it.sh("[ -z \"$(ls small)\" ] && plumeria disk add a small --timeout 2m");
+            it.expect_no_room("plumeria disk remove a large");
+            it.expect_no_room("plumeria server drain a 101");
+            it.expect_no_room("plumeria volume replicas a 2");
+
+            // The room is gone after the drain has begun.
+            it.sh("plumeria server rates a --repair 10kB/s && mount -o remount,size=900m small");
+            it.sh("plumeria server drain a 101 --no-wait");
+            it.sh("mount -o remount,size=520m small && plumeria server rates a --repair default");
+        },
+        problems: &[("repair_paused", &[Run("server undrain", 0)])],
+    },
+];
+
+#[test]
+fn remedies_make_room_on_small_disks() {
+    let mut nodes = Nodes { mounts: Vec::new(), machines: Machines::new() };
+    for path in ["large", "ssd"] {
+        nodes.mount("-t tmpfs -o size=1g,nr_inodes=400 tmpfs", path);
+    }
+    let [disk, fast] = ["large", "ssd"].map(|name| nodes.machines.text(name));
+    nodes.machines.init("a", &["--replicas", "1", "--no-worker", "--disk", &disk, "--fast", &fast]);
+    nodes.mount("-t tmpfs -o size=1g,nr_inodes=400,mode=700 tmpfs", "a/coordinator");
+    nodes.machines.start("a");
+    await_healthy(&nodes.cluster());
+    remedy_table::run(&mut nodes, SMALL_DISKS);
+}
+
 const CERTIFICATES: &[Row<Nodes>] = &[
     // The cluster starts with a CA that lasts one day.
     Row { cause: |_| {}, problems: &[("ca_expiring", &[Run("cert replace-ca", 0)])] },
@@ -245,5 +326,5 @@ fn real_time_remedies_renew_the_certificates() {
 }
 
 pub(crate) fn codes() -> Vec<&'static str> {
-    [SERVERS, CERTIFICATES].map(remedy_table::codes).concat()
+    [SERVERS, SMALL_DISKS, CERTIFICATES].map(remedy_table::codes).concat()
 }

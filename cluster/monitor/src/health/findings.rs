@@ -5,7 +5,7 @@ use super::{
     half_failures,
     outage::NO_LEADER_REMEDY,
     problem::{Problem, Verdict, degraded},
-    servers::failed_disk_remedy,
+    servers::{failed_disk_remedy, paused_repair_remedy},
 };
 use crate::{
     conditions::Conditions,
@@ -190,6 +190,16 @@ pub(super) fn problem(finding: &Finding, conditions: &Conditions) -> Problem {
         Finding::Disk { role, node, directory, fault } => {
             half_failures::disk((*role, *node), directory, *fault, conditions)
         }
+        Finding::RepairPaused { node, free_bytes, margin_bytes, backlog_bytes, draining } => {
+            let work = if draining.is_empty() { "repair" } else { "drain" };
+            let [free, margin, backlog] =
+                [*free_bytes, *margin_bytes, *backlog_bytes].map(format::bytes);
+            let summary = format!(
+                "a {work} has paused with {backlog} left to copy, because block server {node} has \
+                 {free} free, and keeps {margin} for writers"
+            );
+            degraded("repair_paused", summary, paused_repair_remedy(*node, draining, conditions))
+        }
         Finding::Path { from, to, fault } => half_failures::path(from, to, *fault),
     }
 }
@@ -206,6 +216,7 @@ pub(super) fn subject(finding: &Finding) -> String {
         | Finding::Clone { node, .. }
         | Finding::RolledBack { node, .. }
         | Finding::BlocksLost { node, .. }
+        | Finding::RepairPaused { node, .. }
         | Finding::UnrepairedReads { node } => format!("{} {node}", Role::Block),
         Finding::Disk { role, node, .. } => format!("{role} {node}"),
         Finding::Maintenance { machine, .. }

@@ -60,6 +60,12 @@ pub(super) fn disk(
             "remove other programs' files from that disk, or enlarge it; a coordinator stops when \
              its log cannot grow",
         ),
+        DiskFault::FewInodes(free) => degraded(
+            if role == Role::Coordinator { "coordinator_disk_full" } else { "disk_full" },
+            format!("{disk} has {}", format::count(free, "free inode")),
+            "remove other programs' files from that disk, which `du --inodes` finds; without inodes \
+             the server stops, and cannot start",
+        ),
     }
 }
 

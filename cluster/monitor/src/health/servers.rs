@@ -89,12 +89,24 @@ fn full(server: &Server, conditions: &Conditions) -> Option<Problem> {
         return None;
     }
     let summary = format!("{server} has only {} free", format::bytes(storage.free_bytes));
-    Some(degraded("disk_full", summary, space_remedy(server, conditions)))
+    Some(degraded("disk_full", summary, space_remedy(server.node, conditions)))
 }
 
-pub(super) fn space_remedy(server: &Server, conditions: &Conditions) -> String {
+pub(super) fn paused_repair_remedy(node: u64, draining: &[u64], conditions: &Conditions) -> String {
     let cluster = conditions.cluster();
-    let grow = conditions.machine_of(server).map_or_else(
+    let undrain = |id: &u64| format!("`plumeria server undrain {cluster} {id}`");
+    let cancel = match &draining.iter().map(undrain).collect::<Vec<_>>()[..] {
+        [] => String::new(),
+        commands => format!(". Or cancel the drain with {}", commands.join(" and ")),
+    };
+    format!("{}; it then continues by itself{cancel}", space_remedy(node, conditions))
+}
+
+/// How to make room on block server `node`.
+pub(super) fn space_remedy(node: u64, conditions: &Conditions) -> String {
+    let cluster = conditions.cluster();
+    let machine = conditions.machines.iter().find(|it| it.servers.contains(&(Role::Block, node)));
+    let grow = machine.map_or_else(
         || "add a block server".to_owned(),
         |machine| format!("add a disk with `plumeria disk add PATH` on {}", machine.name),
     );

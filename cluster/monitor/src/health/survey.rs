@@ -16,7 +16,7 @@ use crate::{
     warning::Warning,
 };
 
-/// A disk gets a warning from this share of its space in use.
+/// A disk gets a warning from this share of its space or its inodes in use.
 const FILLING_PERCENT: u64 = 85;
 /// With less free space, hardly any write is accepted.
 const MIN_FREE_BYTES: u64 = 1 << 20;
@@ -176,7 +176,30 @@ fn full_volume(cluster: &ClusterState, conditions: &Conditions) -> Option<Warnin
     })
 }
 
+/// The share of `total` that is in use, if that needs a warning.
+fn filling_percent(total: u64, free: u64) -> Option<u128> {
+    let percent = (u128::from(total.saturating_sub(free)) * 100).checked_div(total.into())?;
+    (percent >= FILLING_PERCENT.into()).then_some(percent)
+}
+
 impl Warning {
+    /// The warning for the inodes of a `directory` of `server`, if it needs one.
+    #[must_use]
+    pub fn of_inodes(
+        server: &Server,
+        directory: &str,
+        (total, free): (u64, u64),
+        conditions: &Conditions,
+    ) -> Option<Self> {
+        let percent = filling_percent(total, free)?;
+        let summary = format!(
+            "the disk of {server} ({directory} on {}) has used {percent}% of its inodes, with {free} free",
+            conditions.place_of(server)
+        );
+        let remedy = "remove other programs' files from that disk, which `du --inodes` finds";
+        Some(Self::new("disk_filling", &server.to_string(), summary, remedy.to_owned()))
+    }
+
     /// The warning for the disk of `server`, if it needs one.
     #[must_use]
     pub fn of_disk(
@@ -184,14 +207,13 @@ impl Warning {
         (total, free): (u64, u64),
         conditions: &Conditions,
     ) -> Option<Self> {
-        let percent = (u128::from(total.saturating_sub(free)) * 100).checked_div(total.into())?;
         let place = conditions.machine_of(server).map(|it| format!(" on {}", it.name));
-        (percent >= FILLING_PERCENT.into()).then(|| {
+        filling_percent(total, free).map(|percent| {
             let (place, free) = (place.unwrap_or_default(), format::bytes(free));
             let summary =
                 format!("the disk of {server}{place} is {percent}% full, with {free} free");
             let remedy = match server.role {
-                Role::Block => super::servers::space_remedy(server, conditions),
+                Role::Block => super::servers::space_remedy(server.node, conditions),
                 _ => "remove other programs' files from that disk, or enlarge it".to_owned(),
             };
             Self::new("disk_filling", &server.to_string(), summary, remedy)

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use blockstore::{
+    internal::Room,
     map::{MapView, ServerInfo, ServerState},
     protocol::link::{Chain, ReplicaState},
 };
@@ -80,6 +81,7 @@ impl ClusterState {
             Some(current.map(|member| member.server.0).collect())
         };
         Facts {
+            room: Room::default(),
             coordinators: self.coordinators.iter().map(coordinator).collect(),
             block_servers: self.servers.iter().map(block_server).collect(),
             copies: usize::from(self.view.replication),

@@ -8,6 +8,8 @@ mod tests;
 
 use std::collections::BTreeMap;
 
+use blockstore::{ids::ServerId, internal::Room};
+
 /// How servers leave.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Departure {
@@ -51,6 +53,7 @@ pub(crate) struct Facts {
     pub(crate) copies: usize,
     /// For each group that has data, the servers with a current copy.
     pub(crate) groups: Vec<Vec<u64>>,
+    pub(crate) room: Room,
 }
 
 impl Facts {
@@ -124,7 +127,16 @@ impl Facts {
                 self.copies
             ));
         }
-        self.check_copy_outside(&down).map_err(|reason| format!("{reason}; start it again"))
+        self.check_copy_outside(&down).map_err(|reason| format!("{reason}; start it again"))?;
+        self.check_room(&running)
+    }
+
+    /// The map judges each drain by itself, so none may begin unless it will accept them all.
+    fn check_room(&self, drained: &[u64]) -> Result<(), String> {
+        let drained: Vec<ServerId> = drained.iter().copied().map(ServerId).collect();
+        let mut steps = (1..=drained.len()).rev().map(|count| self.room.without(&drained[..count]));
+        let shortage = steps.find_map(|after| self.room.shortage_after(&after));
+        shortage.map_or(Ok(()), |shortage| Err(shortage.refusal("without it")))
     }
 
     fn check_excluded_stay_out(&self, servers: &[u64]) -> Result<(), String> {

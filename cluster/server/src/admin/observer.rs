@@ -9,6 +9,7 @@ mod model;
 mod rates;
 mod releases;
 mod reports;
+mod room;
 mod schedules;
 pub(crate) mod tasks;
 mod voters;
@@ -301,6 +302,7 @@ impl Observer {
             Vec::from_iter(downtime::warning(&answers, now)),
             backups::warnings(&contents.backups, if has_records { &volumes } else { &[] }, cluster),
             releases::advice(&answers, sessions, conditions),
+            room::advice(&contents.map),
         ]
         .concat();
         let clients = reports::reporting(sessions);
@@ -319,6 +321,7 @@ impl Observer {
             voters,
             Vec::from_iter(not_replaced),
             model::findings(contents),
+            room::findings(&contents.map),
             certificates,
             model::stalled_ca_replacement(contents, state, &conditions.machines, lease, now),
             reports::of_mounts(sessions),

@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use blockstore::{ids::ServerId, protocol::identity::MapStatus};
+use blockstore::{ids::ServerId, internal::RoomOfServer, protocol::identity::MapStatus};
 use client::{
     config::Client,
     failure::{Failure, Kind, Outcome},
@@ -46,11 +46,12 @@ pub(crate) async fn check_without_disk(
     decide(&facts, &leaving, Departure::Removal)
 }
 
-/// As [`check_without_disk`], as if another disk had been added.
+/// As [`check_without_disk`], as if another disk that holds `capacity` bytes had been added beside it.
 pub(crate) async fn check_with_other_disk(
     world: &World,
     client: &Client,
     id: u64,
+    capacity: u64,
     timeout: Duration,
 ) -> Outcome {
     let leaving = Leaving { coordinator: None, block_servers: vec![id] };
@@ -58,6 +59,10 @@ pub(crate) async fn check_with_other_disk(
     let mut facts = collect(world, client, (&leaving, &map), timeout).await?;
     let unused = facts.block_servers.keys().last().map_or(0, |last| last.saturating_add(1));
     facts.block_servers.insert(unused, Member { is_up: true, ..Member::default() });
+    if let Some(old) = facts.room.servers.get(&ServerId(id)) {
+        let new = RoomOfServer { domain: old.domain.clone(), capacity };
+        facts.room.servers.insert(ServerId(unused), new);
+    }
     decide(&facts, &leaving, Departure::Removal).map(drop)
 }
 
@@ -147,7 +152,7 @@ async fn collect(
 ) -> Outcome<Facts> {
     let (state, observer) =
         (ClusterState::read(world, client, timeout).await?, Observer::new(world, client)?);
-    let mut facts = state.facts();
+    let mut facts = Facts { room: map.room.clone(), ..state.facts() };
     for server in &state.servers {
         let Some(member) = facts.block_servers.get_mut(&server.server.0) else { continue };
         let mut maintenances = map.maintenance.iter();
@@ -179,6 +184,7 @@ fn lasting_fault(finding: &Finding, server: &Server) -> Option<&'static str> {
     match fault {
         _ if (*role, *node) != (server.role, server.node) => None,
         DiskFault::NearlyFull(_) => Some("its disk is nearly full"),
+        DiskFault::FewInodes(_) => Some("its disk has too few free inodes"),
         DiskFault::Unverified => Some("its copies may be damaged"),
         _ => None,
     }

@@ -1,13 +1,16 @@
 //! What the command line needs of drains. No part of the API.
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
 use blockstore::map::{ServerInfo, ServerState};
 use client::{config::Client, failure::Outcome};
 use world::World;
 
 use super::{Step, remove_unless_restarting};
-use crate::admin::remaining::{check_with_other_disk, check_without_disk};
+use crate::{
+    admin::remaining::{check_with_other_disk, check_without_disk},
+    role::block::capacity_of_new_disk,
+};
 
 /// As [`super::remove_block_servers`] for one server, if the cluster can do without it.
 pub async fn remove_disk(
@@ -22,14 +25,16 @@ pub async fn remove_disk(
     remove_unless_restarting(world, client, (&[id], running), timeout, on_step).await
 }
 
-/// Fails unless [`remove_disk`] would begin once another disk has been added.
+/// Fails unless [`remove_disk`] would begin once the disk at `new` has been added.
 pub async fn check_replacement(
     world: &World,
     client: &Client,
     id: u64,
+    new: &Path,
     timeout: Duration,
 ) -> Outcome {
-    let checked = check_with_other_disk(world, client, id, timeout).await;
+    let capacity = capacity_of_new_disk(world, new);
+    let checked = check_with_other_disk(world, client, id, capacity, timeout).await;
     checked
         .map_err(|it| it.context(format!("nothing was changed: cannot replace block server {id}")))
 }

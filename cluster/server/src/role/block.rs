@@ -1,11 +1,17 @@
 //! The block server role: a storage engine on one directory, served on one listener.
 
-use std::{os::unix::fs::MetadataExt as _, path::Path, sync::Arc, time::Duration};
+use std::{
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use blockstore::{
+    Space,
     engine::{Engine, EngineConfig},
     ids::ServerId,
-    internal::{EngineOptions, recorded_half, reserve_of},
+    internal::{EngineOptions, capacity, recorded_half, reserve_of},
     protocol::{
         bulk::{BulkService, ConnectionPool},
         link::MapLink,
@@ -25,6 +31,8 @@ use monitor::{Reporter, internal::Limitation, rpc::ReportService};
 use runtime::{endpoint::Endpoint, reporting};
 use wire::{NodeId, Role, bulk::Extended};
 use world::{Task, World, internal::background};
+
+use super::inodes::{self, Inodes};
 
 /// How long a shutdown waits for writes in flight.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -67,21 +75,16 @@ impl BlockServer {
         block_pool: &ConnectionPool,
         endpoint: Endpoint,
     ) -> Outcome<Self> {
-        let cannot = || format!("block server {} cannot start", config.node);
+        let wanted = usable_half(world, config);
+        let cannot = || {
+            let dirs = [&*config.dir].into_iter().chain(wanted.as_deref());
+            inodes::cannot_start(&format!("block server {}", config.node), dirs)
+        };
         let id = ServerId(config.node);
         let mut settings = EngineConfig::new(config.dir.clone(), config.client.cluster, id);
         settings.versions = identity::versions();
         world::raise_descriptor_limit();
         let engine_world = world.clone();
-        let mut wanted = super::disk::fast_half(config);
-        if let Some(detail) =
-            wanted.as_ref().and_then(|it| super::limitations::volatile_half(it, &config.dir))
-        {
-            // The index stays where it is, even if an earlier release has put it there.
-            wanted = recorded_half(&*world.disk, &config.dir);
-            let remedy = Some("set `fast` to a directory on an SSD, or remove it".to_owned());
-            Limitation { detail, remedy }.report();
-        }
         let index_cache = config.index_cache.map(|mib| mib << 20);
         let options = EngineOptions {
             index_cache,
@@ -169,6 +172,25 @@ impl BlockServer {
     }
 }
 
+/// Where the server's index should be. A configured half in memory leaves it where it is.
+fn usable_half(world: &World, config: &config::Block) -> Option<PathBuf> {
+    let wanted = super::disk::fast_half(config)?;
+    let Some(detail) = super::limitations::volatile_half(&wanted, &config.dir) else {
+        return Some(wanted);
+    };
+    let remedy = Some("set `fast` to a directory on an SSD, or remove it".to_owned());
+    Limitation { detail, remedy }.report();
+    recorded_half(&*world.disk, &config.dir)
+}
+
+/// What a new server in `dir`, which may not exist yet, could take over from others.
+pub(crate) fn capacity_of_new_disk(world: &World, dir: &Path) -> u64 {
+    let dir = std::path::absolute(dir).unwrap_or_default();
+    let disk = dir.ancestors().find_map(|it| world.disk.space(it).ok()).unwrap_or_default();
+    let [total, free] = [disk.total, disk.free].map(|it| it.saturating_sub(reserve_of(disk.total)));
+    capacity(Space { total, free }, 0)
+}
+
 fn reporter(
     world: World,
     dir: String,
@@ -185,6 +207,11 @@ fn reporter(
             let stall = blockstore::internal::disk_stall(&server);
             into.set_labeled(&metrics::catalog::DISK_STALL, &dir, stall.as_secs());
             engine.collect_metrics(into);
+            for dir in [Path::new(&dir)].into_iter().chain(engine.fast_half()) {
+                if let Some(inodes) = Inodes::of(dir) {
+                    inodes.collect_metrics(dir, into);
+                }
+            }
             if let Some((half, device)) = &fast_device {
                 into.set_labeled(&metrics::catalog::FAST_DISK_DEVICE, half, *device);
             }

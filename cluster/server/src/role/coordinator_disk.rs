@@ -18,6 +18,8 @@ use world::{
     internal::{UsedFiles, background},
 };
 
+use super::inodes::Inodes;
+
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a coordinator that stops waits for its last probe.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -33,6 +35,7 @@ pub(super) struct DiskWatch {
     /// The start of the probe in flight.
     probing_since: Mutex<Option<Time>>,
     space: Mutex<Option<Space>>,
+    inodes: Mutex<Option<Inodes>>,
     files: Arc<UsedFiles>,
     failure: SetOnce<String>,
     /// In seconds since 1970.
@@ -51,6 +54,7 @@ impl DiskWatch {
             dir: dir.to_owned(),
             probing_since: Mutex::default(),
             space: Mutex::default(),
+            inodes: Mutex::default(),
             files: UsedFiles::watch(dir.join(super::disk::COORDINATOR_STATE)),
             failure: SetOnce::new(),
             started: world.clock.wall().seconds,
@@ -74,6 +78,8 @@ impl DiskWatch {
         *self.probing_since.lock() = Some(clock.now());
         let space = disk.space(&self.dir).ok();
         *self.space.lock() = space;
+        let inodes = Inodes::of(&self.dir);
+        *self.inodes.lock() = inodes;
         let written = {
             let mark = self.mark.lock();
             lock.write_all_at(format!("{mark}{:020}", clock.wall().seconds).as_bytes(), 0)
@@ -119,6 +125,9 @@ impl DiskWatch {
         into.set_seconds(&catalog::COORDINATOR_STARTED, self.started as f64);
         if let Some((end, time)) = self.last_run {
             into.set_labeled(&catalog::COORDINATOR_LAST_RUN, end, time.unsigned_abs());
+        }
+        if let Some(inodes) = *self.inodes.lock() {
+            inodes.collect_metrics(&self.dir, into);
         }
         if let Some(Space { total, free }) = *self.space.lock() {
             into.set_labeled(&catalog::COORDINATOR_DISK_SIZE, &dir, total);

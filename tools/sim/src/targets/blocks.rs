@@ -44,6 +44,9 @@ pub const INVARIANTS: [&str; 10] = [
 pub const SNAPSHOT_INVARIANTS: [&str; 2] =
     [schedule::snapshots::UNCHANGED, schedule::snapshots::COLLECTED];
 
+/// The invariant of the schedules that end with a copy to disks that are too small.
+pub const ROOM_INVARIANT: &str = schedule::room::NAME;
+
 /// The block store simulation.
 pub struct Blockstore;
 

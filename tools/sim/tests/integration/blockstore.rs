@@ -2,7 +2,9 @@
 
 use sim::{
     Report, Simulation,
-    targets::blocks::{Blockstore, Fault, INVARIANTS, Options, SNAPSHOT_INVARIANTS},
+    targets::blocks::{
+        Blockstore, Fault, INVARIANTS, Options, ROOM_INVARIANT, SNAPSHOT_INVARIANTS,
+    },
 };
 
 #[test]
@@ -40,6 +42,14 @@ fn block_schedules_pass_with_full_coverage() {
         "too few unknown outcomes: {}",
         total.of("with unknown outcome")
     );
+}
+
+#[test]
+fn backfills_leave_the_margin_to_the_writers() {
+    for seed in [6, 22, 38, 54] {
+        let report = Blockstore::run(seed, &Options::default()).unwrap();
+        assert_eq!(report.judged.get(ROOM_INVARIANT), Some(&1));
+    }
 }
 
 #[test]

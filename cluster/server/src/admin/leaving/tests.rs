@@ -1,5 +1,7 @@
 //! All states of up to five machines. The first one leaves.
 
+use blockstore::internal::RoomOfServer;
+
 use super::*;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -121,4 +123,32 @@ fn no_copy_is_given_up_while_it_can_be_moved_or_is_the_last() {
             assert_eq!(verdict.is_ok(), keeps_data && !stops_writers, "{case:?}: {verdict:?}");
         }
     });
+}
+
+#[test]
+fn machine_leaves_only_if_the_data_of_all_its_disks_fits() {
+    const GIB: u64 = 1 << 30;
+    // The last disk of machine `c` could leave alone.
+    for (spare, is_up, expected) in [(100, true, true), (70, true, false), (70, false, true)] {
+        let disks = [("a", 100), ("b", 100), ("c", 50), ("c", 50), ("d", spare)];
+        let mut facts = Facts { copies: 3, ..Facts::default() };
+        facts.room = Room { data: 100 * GIB, copies: 3, ..Room::default() };
+        for (id, (domain, gib)) in (1..).zip(disks) {
+            let member = Member { is_up: is_up || domain != "c", ..Member::default() };
+            facts.block_servers.insert(id, member);
+            let server = RoomOfServer { domain: domain.to_owned(), capacity: gib * GIB };
+            facts.room.servers.insert(ServerId(id), server);
+        }
+        let decide = |block_servers| {
+            facts.decide(&Leaving { coordinator: None, block_servers }, Departure::Removal)
+        };
+        assert_eq!(decide(vec![4]), Ok(()));
+        let refusal = decide(vec![3, 4]).err();
+        assert_eq!(refusal.is_none(), expected);
+        assert!(
+            refusal.is_none_or(
+                |it| it.contains("30 GiB of space would be lacking in failure domain d")
+            )
+        );
+    }
 }

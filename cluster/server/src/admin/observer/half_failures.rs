@@ -6,14 +6,16 @@ use blockstore::{ids::ServerId, protocol::identity::MapStatus};
 use metrics::catalog;
 use monitor::{DiskFault, Finding, Machine, PathFault, Report, Role, Server};
 
-use super::reports::{Answer, client_name, reported, reporting};
-use crate::admin::rows::SessionRow;
+use super::reports::{Answer, client_name, inodes, reported, reporting};
+use crate::{admin::rows::SessionRow, role::inodes::INODES_FOR_A_START};
 
 /// A busy disk completes a small sync well within this time.
 const MAX_STALL_SECONDS: f64 = 8.0;
 /// A coordinator should have this share of its disk free, within these limits in bytes.
 const MIN_FREE_SHARE: f64 = 0.03;
 const MIN_FREE_LIMITS: (u64, u64) = (64 << 20, 1 << 30);
+/// Each server should have the same share of its inodes free, within these limits.
+const MIN_FREE_INODE_LIMITS: (u64, u64) = (INODES_FOR_A_START, 1024);
 /// With less free space beyond its reserve, a fast half limits its server.
 const FULL_FAST_HALF_BYTES: f64 = (16 << 20) as f64;
 
@@ -74,6 +76,13 @@ fn disk(server: &Server, report: &Report, map: &MapStatus) -> Option<Finding> {
         DiskFault::Filled
     } else if report.metrics.number(&catalog::SCRUB_REQUIRED, "") > Some(0.0) {
         DiskFault::Unverified
+    } else if let Some((directory, _, free)) = inodes(report).find(|(_, total, free)| {
+        let (least, most) = MIN_FREE_INODE_LIMITS;
+        *free < ((*total as f64 * MIN_FREE_SHARE) as u64).clamp(least, most)
+    }) {
+        let Server { role, node, .. } = *server;
+        let fault = DiskFault::FewInodes(free);
+        return Some(Finding::Disk { role, node, directory: directory.to_owned(), fault });
     } else {
         let size = report.metrics.number(&catalog::COORDINATOR_DISK_SIZE, directory)?;
         let free = report.metrics.number(&catalog::COORDINATOR_DISK_FREE, directory)? as u64;

@@ -23,6 +23,14 @@ pub(super) fn reported<'a>(
     answers.iter().filter_map(|(server, reply)| Some((*server, reply.as_ref().ok()?.as_ref()?)))
 }
 
+/// Each directory of a server whose file system limits its inodes, with all of those and the free ones.
+pub(super) fn inodes(report: &Report) -> impl Iterator<Item = (&str, u64, u64)> {
+    report.metrics.numbers(&catalog::DISK_INODES).filter_map(|(directory, total)| {
+        let free = report.metrics.number(&catalog::DISK_FREE_INODES, directory)?;
+        Some((directory, total as u64, free as u64))
+    })
+}
+
 pub(super) fn number(report: &Report, metric: &Metric) -> Option<f64> {
     report.metrics.number(metric, "")
 }

@@ -6,7 +6,7 @@ use client::format_time;
 use metrics::catalog;
 use monitor::{Conditions, Report, Server, format, internal::Warning};
 
-use super::reports::{Answer, client_name, number, reported, reporting};
+use super::reports::{Answer, client_name, inodes, number, reported, reporting};
 use crate::admin::rows::SessionRow;
 
 /// An observation takes much less than this, and so does not look like a difference of clocks.
@@ -29,6 +29,9 @@ pub(super) fn all(
     for (server, report) in reported(answers) {
         warnings.extend(coordinator_disk(server, report, conditions));
         warnings.extend(fast_half(server, report, conditions));
+        warnings.extend(inodes(report).filter_map(|(directory, total, free)| {
+            Warning::of_inodes(server, directory, (total, free), conditions)
+        }));
         warnings.extend(damaged_disk(server, report, conditions));
         warnings.extend(slow_disk(server, report));
         warnings.extend(failing_task(&server.to_string(), report, conditions));

@@ -32,7 +32,7 @@ pub(crate) const LEASE: Duration = Duration::from_secs(1);
 /// The size of a server's disk, in bytes. Extent files grow in steps of 16 MiB.
 pub(crate) const CAPACITY: u64 = 128 << 20;
 /// The bytes of each disk that clients cannot reserve.
-const RESERVE: u64 = 32 << 20;
+pub(super) const RESERVE: u64 = 32 << 20;
 /// The amount of uncommitted data, in bytes, that starts a commit.
 const DIRTY_LIMIT: u64 = 512 << 10;
 const CLUSTER: u128 = 7;

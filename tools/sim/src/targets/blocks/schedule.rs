@@ -8,6 +8,7 @@
 mod checks;
 mod coordinators;
 mod nemesis;
+pub(super) mod room;
 pub(super) mod snapshots;
 mod worker;
 
@@ -228,7 +229,7 @@ impl Schedule {
             let kinds = self.cluster.fault_counts().kinds();
             return Err(Error::Tame { seed: self.seed, events: self.steps, kinds });
         }
-        Ok(())
+        self.copy_to_small_disks()
     }
 
     /// Every fourth schedule has snapshots.

@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// The operator's network address.
-const OPERATOR: NodeAddr = 900;
+pub(super) const OPERATOR: NodeAddr = 900;
 /// The timeout of an operator's request to the map.
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(60);
 
