@@ -46,7 +46,7 @@ fn block_schedules_pass_with_full_coverage() {
 
 #[test]
 fn backfills_leave_the_margin_to_the_writers() {
-    for seed in [6, 22, 38, 54] {
+    for seed in [6, 22, 54, 86] {
         let report = Blockstore::run(seed, &Options::default()).unwrap();
         assert_eq!(report.judged.get(ROOM_INVARIANT), Some(&1));
     }

@@ -33,6 +33,8 @@ const DATA_BLOCKS: u64 = 512;
 const SMALL_DISK: u64 = RESERVE + DATA_BLOCKS * BLOCK;
 /// A disk this small keeps a quarter for writers.
 const MARGIN: u64 = (SMALL_DISK - RESERVE) / 4;
+/// The index and the journal may grow by this much after the last block is admitted.
+const OWN_GROWTH: u64 = 1 << 20;
 /// A drain waits at this rate, in bytes per second, until the disks have shrunk.
 const STANDSTILL: u64 = 1;
 
@@ -80,7 +82,7 @@ impl Schedule {
             for (id, running) in self.cluster.running() {
                 let usage = running.engine.usage();
                 let has_grown = slots.insert(id, usage.slots).is_some_and(|it| it < usage.slots);
-                let is_below = running.engine.offer(RESERVE + margin).free == 0;
+                let is_below = running.engine.offer(RESERVE + margin - OWN_GROWTH).free == 0;
                 if has_grown && is_below && !members.contains(&id) {
                     let free = running.engine.offer(RESERVE).free;
                     let what =
