@@ -49,7 +49,8 @@ def describe() -> Iterator[dict[str, object]]:
     for group in groups():
         yield {"raft": select(group, "group", "voters", "learners")}
     filler = query("registry", "get", NODE, FILLER)
-    yield {**select(filler, "version"), "sha256": hashlib.sha256(filler["data"].encode()).hexdigest()}
+    digest = hashlib.sha256(filler["data"].encode()).hexdigest()
+    yield {**select(filler, "version"), "sha256": digest}
 
 
 def change() -> None:

@@ -41,7 +41,8 @@ def fill() -> None:
             run(PROGRAM, "snapshot", "delete", NODE, snapshot["name"])
     paths = ["-input", "/unfinished/input", "-output", "/unfinished/output"]
     programs = ["-file", "map", "-mapper", "sh map", "-reducer", "cat", "-numReduceTasks", "1"]
-    command = [str(PROGRAM), "mr", "streaming", "--cluster", str(NODE), "--volume", "main", *paths, *programs]
+    volume = ["--cluster", str(NODE), "--volume", "main"]
+    command = [str(PROGRAM), "mr", "streaming", *volume, *paths, *programs]
     with LOG.open("ab") as log:
         subprocess.Popen(command, cwd=SCRATCH, stdout=log, stderr=log)
     wait_until(lambda: len(list(BEGUN.iterdir())) == len(INPUTS), "both maps have begun")
