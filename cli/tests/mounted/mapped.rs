@@ -259,6 +259,12 @@ fn records_behind_a_mapped_header_survive() {
     run_case("mappings", "records_behind_a_mapped_header", &mounts);
 }
 
+#[test]
+fn write_beside_a_store_keeps_appended_bytes() {
+    let cluster = mounted_twice();
+    run_case("mappings", "write_beside_a_store", &[cluster.text("mnt"), cluster.text("mnt2")]);
+}
+
 /// Prints the size of the kernel's folios. Fails if they are larger than the mount assumes, as they
 /// would be on an older kernel with a backport.
 #[test]

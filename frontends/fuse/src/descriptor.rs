@@ -1,4 +1,5 @@
-//! Reads and refreshes the kernel's cached size of a file, through a descriptor in `/proc`.
+//! Reads and refreshes the kernel's cached size of a file, and waits for the calls that use that size,
+//! through a descriptor in `/proc`.
 //!
 //! No notification reports that size or lowers it, but `statx` does both. Of a caller's descriptor
 //! only the path is kept, so that the mount does not stay busy.
@@ -10,9 +11,12 @@ use std::{
     sync::Arc,
 };
 
-use rustix::fs::{AtFlags, CWD, Statx, StatxFlags, statx};
+use rustix::fs::{AtFlags, CWD, Statx, StatxFlags, removexattr, statx};
 
 use crate::{Ino, Process, mount_table::MINOR_BITS};
+
+/// An extended attribute that no file has. The file system must refuse its removal at once.
+pub const LOCK_PROBE_XATTR: &str = "system.plumeria.lock-probe";
 
 /// Keeps a file open for as long as it exists.
 pub(crate) trait Owner: Debug + Send + Sync + RefUnwindSafe {}
@@ -52,6 +56,11 @@ impl Descriptor {
     /// then waits for all locked pages of the file.
     pub fn refresh(&self) {
         stat(&self.path, AtFlags::STATX_FORCE_SYNC);
+    }
+
+    /// Takes the kernel's lock of the inode and releases it, by a call that needs no rights and fails.
+    pub(crate) fn pass_inode_lock(&self) {
+        let _ = removexattr(&self.path, LOCK_PROBE_XATTR);
     }
 }
 

@@ -86,6 +86,7 @@ pub use world::mount_table::{MountFlags, Mounted};
 pub mod internal {
     pub use crate::{
         current_call::{Call, current_call},
+        descriptor::LOCK_PROBE_XATTR,
         dirty_limit::DirtyLimit,
         file_users::FileUsers,
         filesystem::CopyRange,

@@ -164,6 +164,16 @@ impl Walker {
         })
     }
 
+    /// Waits for the kernel's lock of the inode, and sends a REMOVEXATTR that changes nothing.
+    pub fn pass_inode_lock(&self, file: Descriptor) -> OwnCall<()> {
+        self.run(move |relay| {
+            relay.thread.call(move |_| {
+                file.pass_inode_lock();
+                Ok(())
+            })
+        })
+    }
+
     /// Sends a SETATTR that has only `atime`.
     pub fn set_atime(&self, inode: WalkedInode, atime: Wall) -> OwnCall<()> {
         let times = Timestamps {
@@ -216,6 +226,19 @@ impl<T> OwnCall<T> {
             blocked = if is_blocked { blocked + 1 } else { 0 };
         }
         None
+    }
+
+    /// If the thread waits for a lock of the kernel, returns a test of whether it has slept ever since.
+    /// The lock's holder wakes the thread before its own call returns.
+    pub fn watch_sleep(self) -> Option<impl Fn() -> bool + use<T>> {
+        let task = self.task;
+        let switches = move || {
+            let status = task.status().filter(|it| it.field("State").starts_with('D'))?;
+            let fields = ["voluntary_ctxt_switches", "nonvoluntary_ctxt_switches"];
+            fields.into_iter().map(|name| status.numbers(name).next()).sum::<Option<u64>>()
+        };
+        let before = switches()?;
+        Some(move || switches() == Some(before))
     }
 }
 

@@ -89,6 +89,21 @@ bugs! {
         "pages stay cached that a write beyond an old size may have zeroed",
         Test("write_beside_a_fault_leaves_no_zeros")
     ),
+    ZeroedGapWritten(
+        "zeroed-gap-written",
+        "a page goes back with the zeros that a write beyond an old size has put there",
+        Test("write_beside_a_store_leaves_no_zeros")
+    ),
+    OtherHintTrusted(
+        "other-hint-trusted",
+        "a READ looks for no pending write if another request has raised the size meanwhile",
+        Test("hint_of_another_request_hides_no_write")
+    ),
+    LockHolderConfused(
+        "lock-holder-confused",
+        "a write is taken for an earlier call that held the inode's lock, and stored zeros are lost",
+        Test("zeros_stored_before_a_write_are_kept")
+    ),
     ZeroedBytesWritten(
         "zeroed-bytes-written",
         "a page goes back with the zeros that its write-back has put over a write",

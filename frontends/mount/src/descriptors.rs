@@ -144,6 +144,12 @@ impl Descriptors {
         table.faults.remove(&OpenFile { ino, handle }) != Some(LossKind::Deleted)
     }
 
+    /// Whether a handle can write to `ino` through the page cache. Searches all handles.
+    pub(crate) fn has_buffered_writer(&self, ino: Ino) -> bool {
+        let table = self.table.lock();
+        table.open.range(WRITABLE..DIRECT).any(|(_, open)| *open == ino)
+    }
+
     fn after_loss<T>(&self, read: impl FnOnce(&mut Table) -> T) -> Option<T> {
         self.has_lost.load(Ordering::Acquire).then(|| read(&mut self.table.lock()))
     }

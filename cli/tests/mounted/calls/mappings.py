@@ -6,6 +6,7 @@ import mmap
 import os
 import random
 import struct
+from concurrent.futures import ThreadPoolExecutor
 from http.client import HTTPConnection
 
 from support import TIMEOUT, checked, equal, libc, main, read, write
@@ -134,6 +135,29 @@ def records_behind_a_mapped_header(a, b):
         fcntl.flock(mapping.file, fcntl.LOCK_UN)
     for mount in a, b:
         equal(read(f"{mount}/log")[header.size :], b"".join(records))
+
+
+def write_beside_a_store(a, b):
+    """After an append on `b`, a write beyond the former end overlaps a page fault, or follows it."""
+    with ThreadPoolExecutor(1) as thread:
+        for number in range(30):
+            write(f"{a}/file-{number}", b"x" * 100)
+            mapping = Mapping(f"{a}/file-{number}")
+            address = ctypes.addressof(ctypes.c_char.from_buffer(mapping.view))
+            with open(f"{b}/file-{number}", "ab", buffering=0) as log:
+                log.write(b"y" * 50)
+            overlaps = number % 3 > 0
+            # Unlike an assignment, `memset` lets the other thread run during the fault.
+            if overlaps:
+                written = thread.submit(os.pwrite, mapping.file, b"z" * 10, 150)
+                ctypes.memset(address, ord("s"), 100)
+                written.result()
+            else:
+                mapping.view[:150] = b"s" * 100 + bytes(50)
+                os.pwrite(mapping.file, b"z" * 10, 150)
+            mapping.close()
+            appended = b"y" * 50 if overlaps else bytes(50)
+            equal(read(f"{b}/file-{number}"), b"s" * 100 + appended + b"z" * 10, f"file {number}")
 
 
 def folio_size(a, b, metrics, is_expected_to_be_large):

@@ -8,7 +8,7 @@ use fs::{
     internal::{Changes, is_supported_xattr},
     permissions::{ACCESS_ACL, DEFAULT_ACL, READ},
 };
-use fuse::{Errno, Ino, Process, Result, XattrMode};
+use fuse::{Errno, Ino, Process, Result, XattrMode, internal::LOCK_PROBE_XATTR};
 
 use super::{MountedFs, calling_process};
 use crate::{
@@ -81,6 +81,9 @@ impl MountedFs {
     }
 
     pub(super) async fn remove_xattr(&self, ino: Ino, name: &[u8]) -> Result<()> {
+        if name == LOCK_PROBE_XATTR.as_bytes() {
+            return Err(Errno::OPNOTSUPP);
+        }
         if !is_supported_xattr(name) {
             self.stored_xattr(ino, name).await?;
         }

@@ -166,6 +166,9 @@ pub(crate) enum Measurement {
     Unreachable,
 }
 
+/// Tells whether a call still holds the kernel's lock of an inode.
+pub(crate) type LockHolder = Box<dyn Fn() -> bool + Send>;
+
 /// The kernel's size of one file, which no notification reports or lowers.
 #[async_trait]
 pub(crate) trait SizeProbe: Send + Sync {
@@ -173,6 +176,10 @@ pub(crate) trait SizeProbe: Send + Sync {
 
     /// Makes the kernel send a GETATTR, after a measurement. Drops `running` when that has ended.
     fn refresh(&self, running: oneshot::Sender<()>);
+
+    /// The call that holds the inode's lock, and so may have read an earlier size. `None` if there is
+    /// none, or if the daemon cannot reach the file.
+    async fn find_lock_holder(&mut self) -> Option<LockHolder>;
 }
 
 /// Repeats an invalidation until it succeeds. Going on without it would let programs read stale pages.

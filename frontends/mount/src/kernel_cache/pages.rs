@@ -35,6 +35,7 @@ pub(crate) struct PageCache {
     pub(crate) in_flight: Arc<InFlightIo>,
     pub(crate) size_hints: Arc<SizeHints>,
     probes: read::Probes,
+    suspects: zeroing::Suspects,
 }
 
 impl PageCache {
@@ -52,6 +53,7 @@ impl PageCache {
             in_flight: Arc::new(InFlightIo::new(fuse::page_size())),
             size_hints: Arc::new(SizeHints::new(Arc::clone(lookups))),
             probes: read::Probes::default(),
+            suspects: zeroing::Suspects::default(),
         }
     }
 

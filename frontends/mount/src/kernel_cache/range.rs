@@ -53,6 +53,11 @@ impl FileRange {
         self.start < other.end && other.start < self.end
     }
 
+    pub(crate) fn intersection(self, other: Self) -> Option<Self> {
+        self.overlaps(other)
+            .then(|| Self::new(self.start.max(other.start), self.end.min(other.end)))
+    }
+
     /// Rounds the range out to whole pages.
     pub(crate) const fn whole_pages(self, page_size: u64) -> Self {
         let end = self.end.div_ceil(page_size).saturating_mul(page_size);

@@ -18,13 +18,13 @@ use tokio::sync::{oneshot, watch};
 use world::{Time, Wall, World};
 
 use super::{
-    Abilities, Alias, Connection, Measurement, SizeProbe,
+    Abilities, Alias, Connection, LockHolder, Measurement, SizeProbe,
     file_aliases::{AliasGuard, FileAliases},
 };
 use crate::convert::{ino_in, ino_out};
 
-/// How often to check whether the opening of a file waits for a lock of the kernel.
-const OPEN_CHECK_INTERVAL: Duration = Duration::from_millis(1);
+/// How often to check whether a call of a [`Probe`] waits for a lock of the kernel.
+const PROBE_CHECK_INTERVAL: Duration = Duration::from_millis(1);
 /// The same for a SETATTR. It is longer, so that a brief wait causes no refusal of a hidden caller.
 const SETATTR_CHECK_INTERVAL: Duration = Duration::from_millis(15);
 
@@ -216,7 +216,7 @@ impl SizeProbe for Probe {
             self.opening = self.begin_opening().await;
         }
         let Some((call, _)) = &mut self.opening else { return Measurement::Unreachable };
-        let Some(opened) = call.finish_unless_blocked(OPEN_CHECK_INTERVAL, || true).await else {
+        let Some(opened) = call.finish_unless_blocked(PROBE_CHECK_INTERVAL, || true).await else {
             return Measurement::Blocked;
         };
         self.opening = None;
@@ -239,5 +239,14 @@ impl SizeProbe for Probe {
             }
             drop(running);
         });
+    }
+
+    async fn find_lock_holder(&mut self) -> Option<LockHolder> {
+        let Measurement::Size(_) = self.measure().await else { return None };
+        let mut call = self.linux.walkers.start().await?.pass_inode_lock(self.descriptor.take()?);
+        if call.finish_unless_blocked(PROBE_CHECK_INTERVAL, || true).await.is_some() {
+            return None;
+        }
+        Some(Box::new(call.watch_sleep()?))
     }
 }

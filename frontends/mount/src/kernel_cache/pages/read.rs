@@ -10,14 +10,13 @@ use fuse::{Errno, Ino, Process, Result};
 use parking_lot::Mutex;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
-use super::PageCache;
+use super::{PageCache, zeroing::Arrival};
 use crate::{
     bug::InternalBug,
     convert::{ino_in, ino_out},
     descriptors::{DIRECT, OpenFile},
     kernel_cache::{
         in_flight::IoKind,
-        inodes::cached_file::RangeId,
         kernel::{Measurement, SizeProbe},
         range::FileRange,
         timing::MAX_LOWERING_ATTEMPTS,
@@ -74,18 +73,18 @@ impl PageCache {
         process: Process,
     ) -> Result<Vec<Bytes>> {
         let now = self.world.clock.now();
-        let arrival = self.lookups.next_range();
+        let arrival = self.note_arrival(ino, process);
         let _in_flight = self.in_flight.begin(now, ino, range.start(), range.len(), IoKind::Read);
         self.lookups.note_read(ino, range);
         let read = async {
             let buffers = self.sessions.read(file, range.start(), range.len()).await?;
             let end = range.start() + total_length(&buffers);
-            if !self.exceeds_size(ino, FileRange::new(range.start(), end))
+            if !self.exceeds_size(ino, FileRange::new(range.start(), end), arrival)
                 && self.try_pad(ino, FileRange::new(end, range.end()))?
             {
                 return Ok(buffers);
             }
-            Box::pin(self.read_after_resizing(file, range, process, arrival)).await
+            Box::pin(self.read_after_resizing(file, range, arrival)).await
         };
         let read = read.await;
         let ended = self.world.clock.now();
@@ -126,13 +125,13 @@ impl PageCache {
         &self,
         file @ OpenFile { ino, .. }: OpenFile,
         range: FileRange,
-        arrival: RangeId,
+        arrival: Arrival,
     ) -> Result<(Vec<Bytes>, bool)> {
         let mut hinted = Some(0);
         loop {
             let buffers = self.sessions.read(file, range.start(), range.len()).await?;
             let data = FileRange::at(range.start(), total_length(&buffers));
-            let is_covered = hinted >= Some(data.end()) || !self.exceeds_size(ino, data);
+            let is_covered = hinted >= Some(data.end()) || !self.exceeds_size(ino, data, arrival);
             if is_covered || hinted.is_none() {
                 return Ok((buffers, is_covered));
             }
@@ -145,14 +144,13 @@ impl PageCache {
         &self,
         file @ OpenFile { ino, .. }: OpenFile,
         range: FileRange,
-        process: Process,
-        arrival: RangeId,
+        arrival: Arrival,
     ) -> Result<Vec<Bytes>> {
         let (clock, mut lowering) = (&self.world.clock, None);
         for attempt in 0..MAX_LOWERING_ATTEMPTS {
             // The first attempt may only have to raise the size, which delays no write.
             if attempt > 0 {
-                lowering = lowering.or_else(|| Lowering::begin(self, ino, process));
+                lowering = lowering.or_else(|| Lowering::begin(self, ino, arrival.reader));
             }
             if lowering.is_some() {
                 self.lookups.with(ino, |inode| inode.file.begin_measurement(clock.now()));

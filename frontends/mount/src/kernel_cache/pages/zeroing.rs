@@ -3,8 +3,11 @@
 //! Linux zeroes the cached bytes beyond its own size when it writes the last page back, and when a call
 //! extends the file. A store through a mapping later sends the whole page to the cluster.
 
+use std::time::Duration;
+
 use bytes::Bytes;
-use fuse::{Ino, page_size};
+use fuse::{Ino, Process, page_size};
+use parking_lot::Mutex;
 
 use super::{PageCache, Pages};
 use crate::{
@@ -15,21 +18,52 @@ use crate::{
             CachedInode,
             cached_file::{RangeId, RangeState},
         },
+        kernel::LockHolder,
         range::FileRange,
     },
 };
 
+/// How long a READ waits to learn who holds the inode's lock. That takes a request, which a daemon that
+/// is being replaced does not read.
+const MAX_PROBE_TIME: Duration = Duration::from_secs(1);
+
+/// The state in which a READ has arrived.
+#[derive(Clone, Copy)]
+pub(super) struct Arrival {
+    pub(super) reader: Process,
+    next_range: RangeId,
+    /// The size that the kernel had for certain.
+    size: u64,
+}
+
+/// A call that may have read the kernel's size before the hint for a READ of `data`.
+pub(super) struct Suspect {
+    ino: Ino,
+    data: FileRange,
+    holds_lock: LockHolder,
+}
+
+pub(super) type Suspects = Mutex<Vec<Suspect>>;
+
 impl PageCache {
+    pub(super) fn note_arrival(&self, ino: Ino, reader: Process) -> Arrival {
+        let size = self.lookups.with(ino, |inode| inode.file.min_size()).unwrap_or(0);
+        Arrival { reader, next_range: self.lookups.next_range(), size }
+    }
+
     /// Whether a READ that returns `data` may put bytes beyond the kernel's size into a page.
-    pub(super) fn exceeds_size(&self, ino: Ino, data: FileRange) -> bool {
+    pub(super) fn exceeds_size(&self, ino: Ino, data: FileRange, arrival: Arrival) -> bool {
         if data.is_empty() || InternalBug::DataBeyondSize.is_enabled() {
             return false;
         }
         let now = self.world.clock.now();
         let bounds = self.lookups.with(ino, |it| (it.file.applied_size(now), it.file.min_size()));
+        // A call that waits for the READ's pages still uses the size from before another request's hint.
+        let earlier =
+            if InternalBug::OtherHintTrusted.is_enabled() { u64::MAX } else { arrival.size };
         // A write that is being applied keeps out other extensions, so only write-back can zero its bytes.
         bounds.is_some_and(|(applied, known)| {
-            data.end() > known || data.end() > applied && self.may_be_dirty(ino)
+            data.end() > known || data.end() > applied.min(earlier) && self.may_be_dirty(ino)
         })
     }
 
@@ -40,17 +74,43 @@ impl PageCache {
         &self,
         ino: Ino,
         data: FileRange,
-        arrival: RangeId,
+        arrival: Arrival,
     ) -> Option<u64> {
         // Zeroing that has begun since the READ's arrival waits for that READ.
-        if self.lookups.with(ino, |inode| inode.file.is_zeroing(arrival))? {
-            self.lookups.wait_until(ino, |inode| !inode.file.is_zeroing(arrival)).await;
+        if self.lookups.with(ino, |inode| inode.file.is_zeroing(arrival.next_range))? {
+            self.lookups.wait_until(ino, |inode| !inode.file.is_zeroing(arrival.next_range)).await;
             return Some(0);
         }
         if self.lookups.with(ino, |inode| inode.file.may_zero_before(data.end()))? {
             return None;
         }
-        self.hint_size(ino, data.end(), data.end()).await
+        let sent = self.hint_size(ino, data.end(), data.end()).await?;
+        self.note_suspect(ino, data, arrival.reader).await;
+        Some(sent)
+    }
+
+    /// A buffered write holds the inode's lock from before it reads the size until its reply. The pages of
+    /// `data` are still locked, so every store to them comes after the holder has begun.
+    async fn note_suspect(&self, ino: Ino, data: FileRange, reader: Process) {
+        if !self.sessions.descriptors.has_buffered_writer(ino) {
+            return;
+        }
+        let Some(mut probe) = self.size_probe(reader, ino) else { return };
+        let deadline = self.world.clock.now() + MAX_PROBE_TIME;
+        if let Ok(Some(holds_lock)) = self.world.until(deadline, probe.find_lock_holder()).await {
+            let mut suspects = self.suspects.lock();
+            suspects.retain(|it| (it.holds_lock)());
+            suspects.push(Suspect { ino, data, holds_lock });
+        }
+    }
+
+    /// The parts of `gap` that the write which has just arrived may have zeroed in a page with stores.
+    fn take_suspect_ranges(&self, ino: Ino, gap: FileRange) -> Vec<FileRange> {
+        let is_this_write =
+            |it: &Suspect| (it.holds_lock)() || InternalBug::LockHolderConfused.is_enabled();
+        let mut suspects = self.suspects.lock();
+        let taken = suspects.extract_if(.., |it| it.ino == ino).filter(is_this_write);
+        taken.filter_map(|it| it.data.intersection(gap)).collect()
     }
 
     /// Drops the pages of a READ for which the size could not be raised.
@@ -90,6 +150,11 @@ impl PageCache {
     pub(crate) async fn drop_gap_before_write(&self, ino: Ino, offset: u64) {
         let gap = self.lookups.with(ino, |inode| inode.file.gap_before_write(offset)).flatten();
         if let Some(gap) = gap.filter(|_| !InternalBug::ZeroedGapKept.is_enabled()) {
+            if !InternalBug::ZeroedGapWritten.is_enabled() {
+                for range in self.take_suspect_ranges(ino, gap) {
+                    self.lookups.add_invalid(ino, range, RangeState::Zeroed);
+                }
+            }
             Box::pin(Pages::new(self, ino, gap).drop_for_write(&self.world)).await;
         }
     }

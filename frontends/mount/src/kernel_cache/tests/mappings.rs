@@ -104,6 +104,58 @@ async fn write_beside_a_fault_leaves_no_zeros() {
     .await;
 }
 
+/// Stores while a write, which has read the old size, waits for the page. The READ arrives after 30 ms.
+async fn write_beside_a_store(it: &Machines) {
+    let store = it.kernel.store(1, 9, Stalls { before_fill: 30, ..PROMPT });
+    let write = it.kernel.write(150, &[3; 10], Stalls { before_request: 20, ..PROMPT });
+    join!(store, after(10, write)).0.unwrap();
+    assert_eq!(it.contents().await[1], 9);
+}
+
+#[virtual_time]
+#[test]
+async fn write_beside_a_store_leaves_no_zeros() {
+    check(160, async |it| {
+        it.append_elsewhere(50).await;
+        write_beside_a_store(it).await;
+    })
+    .await;
+}
+
+/// A `stat` raises the size while the READ waits for its data.
+#[virtual_time]
+#[test]
+async fn hint_of_another_request_hides_no_write() {
+    check(160, async |it| {
+        it.append_elsewhere(50).await;
+        let mount = &it.kernel.mount;
+        let delay_read =
+            async { mount.sessions.held_writes.hold(&mount.world, it.kernel.ino, pause(50)) };
+        join!(write_beside_a_store(it), after(20, it.kernel.stat(PROMPT)), after(25, delay_read));
+    })
+    .await;
+}
+
+/// The write begins after the stores. Another call may hold the inode's lock during their fault.
+#[virtual_time]
+#[test]
+async fn zeros_stored_before_a_write_are_kept() {
+    for held_for in [0, 500] {
+        check(100, async |it| {
+            it.append_elsewhere(50).await;
+            let stores = async {
+                for at in 100..150 {
+                    it.kernel.store(at, 0, PROMPT).await.unwrap();
+                }
+            };
+            join!(it.kernel.hold_inode_lock(held_for), stores);
+            zeroing_call(it, 2).await;
+            assert_eq!(it.contents().await[100..150], [0; 50], "held for {held_for} ms");
+        })
+        .await;
+    }
+}
+
 #[virtual_time]
 #[test]
 async fn write_back_beside_an_extending_write_keeps_its_bytes() {

@@ -50,6 +50,8 @@ pub(super) struct Cache {
     locked: BTreeSet<u64>,
     dirty: BTreeSet<u64>,
     under_write_back: BTreeSet<u64>,
+    /// How often the inode's lock was taken.
+    inode_locks: u64,
     /// The handle that write-back uses.
     mapped_handle: u64,
     /// The invalidations that are waiting for a folio, by their flag [`fuse::Invalidation::started`].
@@ -136,6 +138,18 @@ impl Model {
         self.mount.world.clock.now()
     }
 
+    async fn lock_inode(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        let lock = self.inode_lock.lock().await;
+        self.step(|it| it.inode_locks += 1);
+        lock
+    }
+
+    /// A call such as `fsync`, which holds the inode's lock and changes nothing.
+    pub(super) async fn hold_inode_lock(&self, millis: u64) {
+        let _lock = self.lock_inode().await;
+        pause(millis).await;
+    }
+
     /// Applies the reply to a request that began at `version`.
     async fn apply(&self, version: u64, (new, lifetime): (Attributes, Duration)) {
         let is_resized = self.step(|it| {
@@ -196,7 +210,7 @@ impl Model {
 
     /// Checks the cached owner, even if the attributes are invalid.
     pub(super) async fn fchmod(&self, uid: u32, stalls: Stalls) -> Result<()> {
-        let _lock = self.inode_lock.lock().await;
+        let _lock = self.lock_inode().await;
         if self.step(|it| it.uid) != uid {
             return Err(Errno::PERM);
         }

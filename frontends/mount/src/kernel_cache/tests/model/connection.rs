@@ -18,7 +18,7 @@ use world::{Time, Wall};
 
 use super::{Model, Stalls, pause, process};
 use crate::{
-    kernel_cache::kernel::{Abilities, Alias, Connection, Measurement, SizeProbe},
+    kernel_cache::kernel::{Abilities, Alias, Connection, LockHolder, Measurement, SizeProbe},
     kernel_cache::range::FileRange,
 };
 
@@ -134,7 +134,7 @@ impl Connection for Model {
         if self.step(|it| it.is_unreachable) {
             return false;
         }
-        let mut lock = pin!(self.inode_lock.lock());
+        let mut lock = pin!(self.lock_inode());
         let _lock = loop {
             match self.mount.world.until(self.now() + BLOCKED_AFTER, &mut lock).await {
                 Ok(lock) => break lock,
@@ -181,5 +181,16 @@ impl SizeProbe for Arc<Model> {
             kernel.fetch(None, process(DAEMON), Stalls::default()).await;
             drop(running);
         });
+    }
+
+    async fn find_lock_holder(&mut self) -> Option<LockHolder> {
+        let kernel = Arc::downgrade(self);
+        let holder = move || {
+            let kernel = kernel.upgrade()?;
+            let is_held = kernel.inode_lock.try_lock().is_err();
+            is_held.then(|| kernel.step(|it| it.inode_locks))
+        };
+        let found = holder()?;
+        Some(Box::new(move || holder() == Some(found)))
     }
 }

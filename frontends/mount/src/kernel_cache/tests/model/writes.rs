@@ -37,7 +37,7 @@ impl Model {
 
     /// A buffered write within one folio. It keeps a folio locked that is not up to date.
     pub(in super::super) async fn write(&self, offset: u64, bytes: &[u8], stalls: Stalls) {
-        let _lock = self.inode_lock.lock().await;
+        let _lock = self.lock_inode().await;
         let (index, end) = (offset % self.folio_bytes(), offset + bytes.len() as u64);
         let start = offset - index;
         self.zero_up_to(offset).await;
@@ -68,7 +68,7 @@ impl Model {
 
     /// An `fallocate` up to `end`.
     pub(in super::super) async fn allocate(&self, end: u64) {
-        let _lock = self.inode_lock.lock().await;
+        let _lock = self.lock_inode().await;
         self.step(|it| it.is_size_unstable = true);
         let mode = Allocate::Reserve { keep_size: false };
         self.mount.allocate(self.ino, 0, end, mode).await.unwrap();
@@ -78,7 +78,7 @@ impl Model {
 
     /// An `ftruncate` to a larger size.
     pub(in super::super) async fn extend(&self, size: u64) {
-        let _lock = self.inode_lock.lock().await;
+        let _lock = self.lock_inode().await;
         self.step(|it| it.is_size_unstable = true);
         let set = SetAttributes { size: Some(size), ..SetAttributes::default() };
         self.mount.setattr_by(self.ino, process(0), set, false).await.unwrap();
