@@ -138,7 +138,7 @@ def records_behind_a_mapped_header(a, b):
 
 
 def write_beside_a_store(a, b):
-    """After an append on `b`, a write beyond the former end overlaps a page fault, or follows it."""
+    """After an append on `b`, a write beyond the former end overlaps or follows a page fault."""
     with ThreadPoolExecutor(1) as thread:
         for number in range(30):
             write(f"{a}/file-{number}", b"x" * 100)
