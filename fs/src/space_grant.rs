@@ -31,6 +31,8 @@ const MAX_RETRIES: u32 = 4;
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Bounds the waits of one call for freeing, which may need a lock that the waiting write has pinned.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a write that waits for write-back checks whether the disk refuses the journal.
+const FULL_DISK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 const MARGIN_DIVISOR: u64 = 8;
 
@@ -95,8 +97,7 @@ impl SpaceGrant {
             else {
                 // A slow disk is no reason for ENOSPC.
                 unpin();
-                self.wait_for_busy_files().await?;
-                self.write_dirty_data().await?;
+                self.write_back_unless_refused().await?;
                 break;
             };
             result?;
@@ -267,6 +268,24 @@ impl SpaceGrant {
         // The reclaim task retries and logs a failure.
         let _ = self.reclaim.spawn()?.await;
         self.write_dirty_data().await
+    }
+
+    /// Waits for the write-back of all data, unless the disk refuses the journal, so that it may never end.
+    async fn write_back_unless_refused(&self) -> Result<(), Error> {
+        let written = async {
+            self.wait_for_busy_files().await?;
+            self.write_dirty_data().await
+        };
+        let refused = async {
+            while !self.ctx.state.lock().journal.is_disk_full() {
+                self.ctx.world.clock.sleep(FULL_DISK_CHECK_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = refused => Ok(()),
+            result = written => result,
+        }
     }
 
     async fn wait_for_busy_files(&self) -> Result<(), Error> {
