@@ -9,11 +9,14 @@ use blockstore::testing::MemoryDisk;
 use bytes::Bytes;
 use fs::{Recovery, freeze::Freeze, layout::geometry::LOCK_BARRIER, repair::Exclusion};
 use lockservice::{
-    Clerk, Locks as _, Mode, Span,
+    Clerk, Locks as _, Mode, Name, Span,
     clerk::{self, NoopHolder},
     message::Kind,
 };
-use world::{internal::testing::virtual_time, testing::simulate};
+use world::{
+    internal::testing::{eventually, virtual_time},
+    testing::simulate,
+};
 
 use crate::common::{ROOT, Volume, close, two};
 
@@ -166,6 +169,11 @@ async fn tool(volume: &Volume, owner: &str, is_internal: bool) -> Arc<Clerk> {
     }
     let disk = volume.disk.open(blockstore::Fence(clerk.session().0));
     clerk.attach(Arc::new(NoopHolder), Some(Recovery::new(volume.world.clone(), disk)));
+    let can_recover = async || {
+        let rows = clerk.sessions_without(Name(u64::MAX - 1)).await.unwrap();
+        rows.iter().any(|row| row.session == clerk.session() && row.client.able)
+    };
+    eventually("the lock service knows of the recoverer", can_recover).await;
     clerk
 }
 
