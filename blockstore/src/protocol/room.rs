@@ -157,7 +157,8 @@ impl Room {
             let entry = largest.entry(Place::of(*id, server)).or_insert((server.capacity, *id));
             *entry = (server.capacity, *id).max(*entry);
         }
-        let (needed_domains, lacking_now) = (copies.min(largest.len()), self.shortage().bytes);
+        let needed_domains = copies.min(largest.len());
+        let lacking_now = self.shortage().bytes;
         let losses = largest.into_values().map(|(_, id)| (id, self.without(&[id])));
         let repaired = losses.filter(|(_, rest)| rest.count_domains() >= needed_domains);
         let shortages = repaired.map(|(id, rest)| (id, rest.shortage()));

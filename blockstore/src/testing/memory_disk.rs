@@ -475,7 +475,8 @@ impl VirtualDisk for MemorySession {
     }
 
     async fn own_blocks_near(&self, at: Offset) -> Vec<Offset> {
-        let (state, start) = (self.shared.lock(), at.0 / CHUNK * CHUNK);
+        let state = self.shared.lock();
+        let start = at.0 / CHUNK * CHUNK;
         let shared = state.slots.as_ref().and_then(|slots| slots.shared.as_ref());
         let blocks = state.blocks_in(start / PAGE..(start + CHUNK) / PAGE).into_iter();
         let own = blocks.filter(|block| shared.is_none_or(|shared| !shared.contains(block)));

@@ -20,6 +20,7 @@ pub mod dev;
 pub mod doctor;
 pub mod drain;
 mod events;
+mod inodes;
 mod nesting;
 pub mod node;
 pub mod recover;

@@ -12,7 +12,6 @@ pub(crate) mod disk;
 mod enrollment;
 pub mod exit_watcher;
 pub(crate) mod generation;
-pub(crate) mod inodes;
 pub(crate) mod limitations;
 mod publisher;
 mod quota_reader;

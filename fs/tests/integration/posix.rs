@@ -143,7 +143,8 @@ async fn acls_track_modes_and_are_inherited() {
 async fn every_write_removes_capabilities() {
     const CAPABILITY: &[u8] = b"security.capability";
     let volume = Volume::new().await;
-    let (a, b) = (volume.mount().await, volume.mount().await);
+    let a = volume.mount().await;
+    let b = volume.mount().await;
     let ino = a.file(ROOT, "f", b"program").await;
     let resize = |size| SetAttributes { size: Some(size), ..SetAttributes::default() };
     for change in ["small write", "large write", "append", "truncation", "extension", "store"] {

@@ -70,7 +70,8 @@ fn pass_over_the_holes_holds_up_no_commit() {
         let free = age(&host, &host.open(world, settings(dir)).unwrap());
         let engine = host.open(world, settings(dir)).unwrap();
         // A commit needs the allocator.
-        let (core, (sender, was_locked)) = (Arc::clone(&engine.core), std::sync::mpsc::channel());
+        let core = Arc::clone(&engine.core);
+        let (sender, was_locked) = std::sync::mpsc::channel();
         let look = move || sender.send(core.slots.is_locked()).unwrap();
         *host.extents.before_allocation.lock() = Some(Box::new(look));
         host.tick(&engine);

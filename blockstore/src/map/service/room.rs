@@ -155,7 +155,8 @@ pub(super) fn paused_backfills(leases: &Leases, view: View<'_>) -> Vec<PausedBac
 pub(super) fn measure(leases: &Leases, View { map, index, .. }: View<'_>) -> Room {
     let stored = |id: ServerId, server: &Server| leases.current_lease(id, server)?.stored;
     let data_on = |is_counted: &dyn Fn(u32) -> bool| {
-        let (mut bytes, mut groups) = (0_u128, 0_u128);
+        let mut bytes = 0_u128;
+        let mut groups = 0_u128;
         for (id, server) in map.servers.iter().filter(|(_, server)| server.up) {
             let load = index.load(map, *id);
             if let Some(stored) = stored(*id, server).filter(|_| is_counted(load.missing)) {

@@ -52,7 +52,8 @@ impl Replication {
         for is_last_pass in [false, true] {
             while let Some(hashes) = { *replica.unsearched.lock() } {
                 *is_settled = false;
-                let (store, catalog) = (Arc::clone(&self.context.store), Arc::clone(&catalog));
+                let store = Arc::clone(&self.context.store);
+                let catalog = Arc::clone(&catalog);
                 let find = move || next_garbage(&*store, &catalog, Some(hashes));
                 let found = self.context.world.blocking(find).await;
                 let (garbage, rest) = found.map_err(|error| self.context.refuse(&error))?;

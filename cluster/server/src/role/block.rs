@@ -32,7 +32,7 @@ use runtime::{endpoint::Endpoint, reporting};
 use wire::{NodeId, Role, bulk::Extended};
 use world::{Task, World, internal::background};
 
-use super::inodes::{self, Inodes};
+use crate::inodes::{self, Inodes};
 
 /// How long a shutdown waits for writes in flight.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);

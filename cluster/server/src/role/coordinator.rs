@@ -98,7 +98,7 @@ impl Coordinator {
         };
         let transport: Arc<dyn Transport> = mesh.clone();
         let cannot =
-            || super::inodes::cannot_start(&format!("coordinator {}", config.node), [&*config.dir]);
+            || crate::inodes::cannot_start(&format!("coordinator {}", config.node), [&*config.dir]);
         let peers = config.joining || nodes.len() > 1;
         let disk = DiskWatch::start(world, &config.dir, &lock);
         let runtime = Runtime::open(world, me, &dir, peers).await.or_fail(Kind::Failed, cannot)?;

@@ -18,7 +18,7 @@ use world::{
     internal::{UsedFiles, background},
 };
 
-use super::inodes::Inodes;
+use crate::inodes::Inodes;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a coordinator that stops waits for its last probe.

@@ -100,7 +100,8 @@ impl CachedInode {
 
     /// The space that the holes in `bytes` would take.
     pub(crate) fn hole_space(&self, bytes: Range<u64>) -> u64 {
-        let (mut page, end) = (bytes.start / PAGE, bytes.end.div_ceil(PAGE));
+        let mut page = bytes.start / PAGE;
+        let end = bytes.end.div_ceil(PAGE);
         let mut holes = 0;
         while page < end {
             let stored = self.next_allocated(page).unwrap_or(end..end);

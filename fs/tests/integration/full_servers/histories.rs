@@ -73,7 +73,8 @@ impl Cluster {
             let address = Address::Unix(format!("/server/{number}").into());
             let config = ServerConfig::new(ServerId(number), address);
             let config = ServerConfig { reserve: RESERVE * BLOCK, ..config };
-            let (link, dial) = (Arc::new(map.clone()), Arc::new(pool.clone()));
+            let link = Arc::new(map.clone());
+            let dial = Arc::new(pool.clone());
             let server = Server::start(world, config, Arc::new(store), link, dial).await.unwrap();
             pool.attach(ServerId(number), Arc::clone(&server) as _);
             servers.push(server);
@@ -86,7 +87,8 @@ impl Cluster {
     }
 
     async fn open(&self, session: Fence) -> Arc<Client> {
-        let (world, dial) = (&self.volume.world, Arc::new(self.pool.clone()));
+        let world = &self.volume.world;
+        let dial = Arc::new(self.pool.clone());
         Client::open(world, self.map.clone(), dial, ClientConfig::new(session)).await.unwrap()
     }
 

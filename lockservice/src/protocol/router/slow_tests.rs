@@ -82,7 +82,8 @@ async fn call_may_take_until_its_deadline() {
     for (millis, limit, most_calls) in [(300, 1, 2), (1600, 60, 2), (3900, 4, 8), (25_000, 60, 7)] {
         let delay = Duration::from_millis(millis);
         let leader = Arc::new(Coordinator { delay, ..Coordinator::default() });
-        let (router, began) = (router(&leader), clock.now());
+        let router = router(&leader);
+        let began = clock.now();
         let reply = router.locks(began + Duration::from_secs(limit)).await;
         assert!(reply.is_ok(), "a call of {delay:?} has failed within {limit} s");
         assert!(clock.now().since(began) < delay + Duration::from_millis(10), "{delay:?}");
@@ -116,7 +117,8 @@ async fn questions_about_sessions_cost_no_reports() {
     let mut costs = Vec::new();
     for count in [5, 50] {
         let leader = Arc::new(Coordinator::default());
-        let (router, mut clerks) = (router(&leader), Vec::new());
+        let router = router(&leader);
+        let mut clerks = Vec::new();
         for number in 0..count {
             clerks.push(join(&router, number).await);
             clerks[number].report("x".repeat(40_000));

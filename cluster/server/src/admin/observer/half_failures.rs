@@ -7,7 +7,7 @@ use metrics::catalog;
 use monitor::{DiskFault, Finding, Machine, PathFault, Report, Role, Server};
 
 use super::reports::{Answer, client_name, inodes, reported, reporting};
-use crate::{admin::rows::SessionRow, role::inodes::INODES_FOR_A_START};
+use crate::{admin::rows::SessionRow, inodes::INODES_FOR_A_START};
 
 /// A busy disk completes a small sync well within this time.
 const MAX_STALL_SECONDS: f64 = 8.0;

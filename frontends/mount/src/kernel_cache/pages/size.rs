@@ -50,7 +50,8 @@ impl PageCache {
     }
 
     pub(crate) fn note_unconditional_attributes(&self, attributes: &fs::Attributes) {
-        let (ino, now) = (ino_out(attributes.ino), self.world.clock.now());
+        let ino = ino_out(attributes.ino);
+        let now = self.world.clock.now();
         self.lookups.with(ino, |it| it.file.note_unconditional_attributes(attributes.size, now));
     }
 

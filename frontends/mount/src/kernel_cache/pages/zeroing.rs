@@ -135,7 +135,8 @@ impl PageCache {
 
     /// Sends the file's size, or `known` if the lock has moved on.
     async fn hint_size(&self, ino: Ino, known: u64, filled: u64) -> Option<u64> {
-        let (notifier, fs) = (self.kernel.notifier.get()?, self.sessions.fs());
+        let notifier = self.kernel.notifier.get()?;
+        let fs = self.sessions.fs();
         let size = || fs.cached_size(ino_in(ino)).or(Some(known));
         let locked = self.in_flight.overlapping(ino, FileRange::ALL);
         let sent =

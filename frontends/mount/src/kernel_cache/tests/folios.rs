@@ -59,7 +59,8 @@ async fn late_zeroing_of_a_large_folio_hits_no_data() {
 async fn stores_pass_a_write_that_has_locked_a_large_folio() {
     for (page, is_lapse) in (0..1 << LARGE_ORDER).flat_map(|page| [(page, false), (page, true)]) {
         let it = with_large_folios(4 * (page_size() << LARGE_ORDER)).await;
-        let (kernel, folio) = (&it.kernel, it.kernel.folio_bytes());
+        let kernel = &it.kernel;
+        let folio = it.kernel.folio_bytes();
         let stores = [0, 2 * folio, 3 * folio];
         for at in stores {
             kernel.store(at, 7, PROMPT).await.unwrap();
@@ -85,7 +86,8 @@ async fn stores_pass_a_write_that_has_locked_a_large_folio() {
 #[test]
 async fn store_fills_no_hole_in_the_rest_of_its_folio() {
     let it = with_large_folios(1).await;
-    let (page, size) = (page_size(), it.kernel.folio_bytes());
+    let page = page_size();
+    let size = it.kernel.folio_bytes();
     it.kernel.extend(size).await;
     it.kernel.store(2 * page, 7, PROMPT).await.unwrap();
     // A page with data is written even if only zeros remain.

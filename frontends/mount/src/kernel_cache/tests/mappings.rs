@@ -221,11 +221,13 @@ async fn random_calls_beside_a_mapping_match_a_local_file() {
             cache.stall_before_zeroing = below(50);
         });
         it.kernel.open_mapped().await;
-        let (kernel, mut expected) = (&it.kernel, vec![1; 100]);
+        let kernel = &it.kernel;
+        let mut expected = vec![1; 100];
         let mut history = Vec::new();
         for step in 0..60 {
             let size = expected.len() as u64;
-            let (at, value) = (size - 1 - below(size.min(500)), 2 + below(200) as u8);
+            let at = size - 1 - below(size.min(500));
+            let value = 2 + below(200) as u8;
             let beyond = size + below(300) * (1 + 20 * below(2));
             let call = below(12);
             history.push((call, at, beyond));

@@ -59,8 +59,8 @@ impl Connection for Model {
         }
         if let Some((from, to)) = invalidated_pages(&what).filter(|_| ino == self.ino) {
             // A notification goes on when the mount stops waiting for it.
-            let (kernel, (running, done)) =
-                (self.this.upgrade().unwrap(), oneshot::channel::<()>());
+            let kernel = self.this.upgrade().unwrap();
+            let (running, done) = oneshot::channel::<()>();
             let mut dropped = Box::pin(async move {
                 kernel.step(|it| it.blocked.push(what.started()));
                 kernel.drop_pages(FileRange::new(from, to)).await;

@@ -38,7 +38,8 @@ impl Model {
 
     /// Takes the first folio that overlaps `rest` out of that range.
     fn next_folio(&self, rest: &mut FileRange) -> Option<u64> {
-        let (wanted, size) = (*rest, self.folio_bytes());
+        let wanted = *rest;
+        let size = self.folio_bytes();
         let is_due = |at: &u64| !wanted.is_empty() && wanted.overlaps(FileRange::at(*at, size));
         let next =
             self.step(|it| it.folios.keys().chain(&it.locked).copied().filter(is_due).min())?;
@@ -60,7 +61,8 @@ impl Model {
 
     /// Discards the folios within `range`, and zeroes its part of the others.
     pub(super) async fn zero(&self, range: FileRange) {
-        let (mut rest, size) = (range, self.folio_bytes());
+        let mut rest = range;
+        let size = self.folio_bytes();
         while let Some(start) = self.next_folio(&mut rest) {
             self.lock_idle(start).await;
             let index = |at: u64| at.saturating_sub(start).min(size) as usize;
@@ -158,7 +160,8 @@ impl Model {
             return folio;
         }
         self.lock(start).await;
-        let (version, size) = (self.step(|it| it.version), self.folio_bytes());
+        let version = self.step(|it| it.version);
+        let size = self.folio_bytes();
         pause(stalls.before_fill).await;
         let read =
             self.mount.read_into_cache(self.ino, handle, start, size as u32, Process::UNKNOWN);

@@ -38,7 +38,8 @@ impl Model {
     /// A buffered write within one folio. It keeps a folio locked that is not up to date.
     pub(in super::super) async fn write(&self, offset: u64, bytes: &[u8], stalls: Stalls) {
         let _lock = self.lock_inode().await;
-        let (index, end) = (offset % self.folio_bytes(), offset + bytes.len() as u64);
+        let index = offset % self.folio_bytes();
+        let end = offset + bytes.len() as u64;
         let start = offset - index;
         self.zero_up_to(offset).await;
         self.step(|it| it.is_size_unstable = it.size < end);
@@ -51,7 +52,8 @@ impl Model {
         }
         self.wait_for_write_back(start).await;
         pause(stalls.before_request).await;
-        let (handle, options) = (self.step(|it| it.mapped_handle), WriteOptions::default());
+        let handle = self.step(|it| it.mapped_handle);
+        let options = WriteOptions::default();
         self.mount.write(self.ino, handle, offset, bytes.to_vec().into(), options).await.unwrap();
         pause(stalls.after_reply).await;
         if !is_up_to_date {
