@@ -41,6 +41,24 @@ pub(crate) fn check_outside(world: &World, path: &Path) -> Outcome {
     refuse_any(world, path, resolve(path).ancestors().skip(1))
 }
 
+/// Refuses a disk or a directory for fast halves that is where the node in `node` will keep its other
+/// servers, or is inside a mount, which needs the disks in order to work.
+pub(crate) fn check_place(path: &Path, node: &Path) -> Outcome {
+    let real = resolve(path);
+    let place =
+        if ["coordinator", "worker"].iter().any(|it| real.starts_with(resolve(&node.join(it)))) {
+            "the directory of this node's coordinator or worker"
+        } else if matches!(client::mount_table::containing(&real), Ok(Some(_))) {
+            "a Plumeria mount"
+        } else {
+            return Ok(());
+        };
+    Err(Failure::usage(format!(
+        "{} is inside {place}: choose a directory on a local disk outside it",
+        path.display()
+    )))
+}
+
 fn refuse_any<'a>(world: &World, path: &Path, mut dirs: impl Iterator<Item = &'a Path>) -> Outcome {
     let Some((kind, dir)) = dirs.find_map(|dir| Some((use_of(world, dir)?, dir))) else {
         return Ok(());
@@ -71,6 +89,7 @@ pub(crate) fn check_fast(world: &World, fast: &Path, node: &Path, disks: &[&Path
         )));
     }
     refuse_any(world, fast, real.ancestors())?;
+    check_place(fast, node)?;
     let is_in_half = |dir: &&&Path| {
         let dir = resolve(dir);
         let name = dir.strip_prefix(&real).ok().and_then(|it| it.iter().next()?.to_str());

@@ -70,8 +70,17 @@ fn no_command_puts_a_servers_directory_inside_anothers() {
     let half = format!("{ssd}/block-101");
     assert_rejected(&["init", &a, "--disk", &half, "--fast", &ssd], 2, "fast halves");
     fs::remove_dir_all(&ssd).unwrap();
+    for own in ["a/coordinator", "a/worker/disk"].map(|it| cluster.text(it)) {
+        assert_rejected(&["init", &a, "--disk", &own], 2, "coordinator or worker");
+        assert_rejected(&["init", &a, "--disk", &d1, "--fast", &own], 2, "coordinator or worker");
+    }
     cluster.init("a", &["--no-worker", "--replicas", "1", "--disk", &d1, "--fast", &ssd]);
     cluster.start("a");
+    let [mnt, on_mount] = ["mnt", "mnt/disk"].map(|it| cluster.text(it));
+    cluster.run(&["mount", &a, &mnt, "--detach", "--timeout", "2m"]);
+    assert_rejected(&["disk", "add", &a, &on_mount], 2, "a Plumeria mount");
+    assert_rejected(&["disk", "set", &a, "101", "--fast", &on_mount], 2, "a Plumeria mount");
+    cluster.run(&["umount", &mnt]);
     sh(&cluster, &format!("{PRELUDE}healthy; ln -s ssd/block-101 link; mkdir ssd/block-101/own"));
     assert_rejected(&["disk", "set", &a, "101", "--fast", &half], 2, &format!("pass {ssd}"));
     for taken in ["ssd/block-101/own", "link/new", "d1/extents/new", "a/coordinator/new"] {

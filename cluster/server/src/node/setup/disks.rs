@@ -230,7 +230,7 @@ impl<'a> Disks<'a> {
         let (client, node) = (self.client()?, settings.node);
         let used = plan::used_disk(self.world, path, ClusterId(client.cluster));
         if used.is_none() {
-            preflight::check_disk(self.world, path)?;
+            preflight::check_disk(self.world, &self.dir, path)?;
             give_empty_disk(&self.dir, path)?;
         }
         preflight::check_differs(path, &settings.disks)?;

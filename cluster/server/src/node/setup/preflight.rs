@@ -74,7 +74,7 @@ pub(super) async fn check_machine(
             continue;
         }
         if !plan.is_used(index) {
-            check_disk(world, disk)?;
+            check_disk(world, dir, disk)?;
         }
         check_differs(disk, &others)?;
         warn_of_file_system(disk);
@@ -135,7 +135,7 @@ fn entries(dir: &Path) -> Outcome<Vec<PathBuf>> {
 }
 
 /// Checks that a block server can format `disk`, and creates that directory if necessary.
-pub(crate) fn check_disk(world: &World, disk: &Path) -> Outcome {
+pub(crate) fn check_disk(world: &World, dir: &NodeDir, disk: &Path) -> Outcome {
     let shown = disk.display();
     if let Some(DiskLabel { cluster, server, .. }) = DiskLabel::read(world, disk) {
         return Err(Failure::usage(format!(
@@ -145,6 +145,7 @@ pub(crate) fn check_disk(world: &World, disk: &Path) -> Outcome {
         )));
     }
     nesting::check_outside(world, disk)?;
+    nesting::check_place(disk, dir.path())?;
     if let Some(entry) = entries(disk)?.first() {
         return Err(Failure::usage(format!(
             "the disk {shown} is not empty (it contains {}): pass a new directory on it",
