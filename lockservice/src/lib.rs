@@ -60,6 +60,7 @@ pub mod internal {
         clerk::forfeiture::allow_forfeiture,
         protocol::{
             forfeiture::{Forfeited, Resume},
+            report_cache::ReportCache,
             service::Reports,
         },
     };

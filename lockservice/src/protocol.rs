@@ -8,7 +8,7 @@
 //! 3. `store`, `service`: the traits of the registry and of the lock service.
 //! 4. `proto`, `convert`, `retention`: generated protobuf code and validating conversions.
 //! 5. `access`: what each grant of a secured cluster may request.
-//! 6. `remote`, `router`, `shards`: gRPC, leader discovery and listings across shards.
+//! 6. `remote`, `router`, `shards`, `report_cache`: gRPC, leader discovery and listings.
 
 pub(crate) mod access;
 pub mod advisory;
@@ -24,6 +24,7 @@ pub(crate) mod profile;
 pub(crate) mod proto;
 pub mod relay;
 pub mod remote;
+pub(crate) mod report_cache;
 pub(crate) mod retention;
 pub(crate) mod router;
 pub mod service;

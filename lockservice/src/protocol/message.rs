@@ -318,6 +318,8 @@ pub struct SessionRow {
     pub lease_left: Duration,
     /// The stats from the last renewal: a JSON object, or empty.
     pub report: String,
+    /// Changes with each renewal, also if the list omits the report. Zero before the first.
+    pub report_version: u64,
     /// The number of spans held.
     pub spans: u64,
     /// The number of names held.

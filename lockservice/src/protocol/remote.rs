@@ -224,7 +224,10 @@ impl Service for Remote {
         let question = proto::SessionsQuestion {
             shard: self.shard.0,
             omits_reports: reports == Reports::Omitted,
-            takes_latest_reports: reports == Reports::Latest,
+            only: match reports {
+                Reports::Of(sessions) => sessions.iter().map(|session| session.0).collect(),
+                Reports::Omitted | Reports::Fresh => Vec::new(),
+            },
         };
         let call = |mut client: LockServiceClient<_>, request| async move {
             client.list_sessions(request).await

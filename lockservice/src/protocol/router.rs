@@ -294,8 +294,9 @@ impl Service for Router {
         reports: Reports,
         deadline: Time,
     ) -> Result<Vec<SessionRow>, Error> {
+        let reports = &reports;
         self.call_leader(deadline, |member, until| async move {
-            member.list_sessions(reports, until).await
+            member.list_sessions(reports.clone(), until).await
         })
         .await
     }

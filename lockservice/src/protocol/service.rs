@@ -24,12 +24,12 @@ use crate::protocol::{
 
 /// The reports in a list of sessions. Each has up to 64 KiB. Coordinators before version 10 always
 /// answer with fresh ones.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reports {
     /// None.
     Omitted,
-    /// Those that came with the latest renewals.
-    Latest,
+    /// Those that came with the latest renewals of these sessions. The list has no other session.
+    Of(Vec<SessionId>),
     /// New ones, which every client must send first. These are for a person who is waiting.
     Fresh,
 }

@@ -59,7 +59,7 @@ pub async fn list_sessions(
     let shards = all(home, deadline).await?;
     let mut rows = Vec::new();
     for (number, shard) in shards.iter().enumerate() {
-        let reports = if number == 0 { reports } else { Reports::Omitted };
+        let reports = if number == 0 { reports.clone() } else { Reports::Omitted };
         let found = shard.list_sessions(reports, deadline).await?;
         if number == 0 {
             rows = found;

@@ -183,14 +183,15 @@ impl Leases {
 
     /// Fills in the lease time and stats of each row.
     pub fn fill_rows(&self, rows: &mut [SessionRow], now: Time) {
-        self.fill_rows_with(rows, Reports::Latest, now);
+        self.fill_rows_with(rows, &Reports::Fresh, now);
     }
 
-    pub(crate) fn fill_rows_with(&self, rows: &mut [SessionRow], reports: Reports, now: Time) {
+    pub(crate) fn fill_rows_with(&self, rows: &mut [SessionRow], reports: &Reports, now: Time) {
         for row in rows {
             if let Some(lease) = self.0.get(&row.session).filter(|lease| !lease.expiring) {
                 row.lease_left = lease.until.since(now);
-                if reports != Reports::Omitted {
+                row.report_version = lease.renewed.0;
+                if *reports != Reports::Omitted {
                     row.report.clone_from(&lease.renewal.report);
                 }
                 row.flushing = lease.renewal.flushing;

@@ -227,7 +227,10 @@ impl Service for Server {
             self.refresh_reports(deadline).await;
         }
         let mut rows = self.look(|table| table.list_sessions());
-        self.inner.lock().leases.fill_rows_with(&mut rows, reports, self.world.clock.now());
+        if let Reports::Of(sessions) = &reports {
+            rows.retain(|row| sessions.contains(&row.session));
+        }
+        self.inner.lock().leases.fill_rows_with(&mut rows, &reports, self.world.clock.now());
         Ok(rows)
     }
 

@@ -40,6 +40,7 @@ impl Table {
                     },
                     lease_left: Duration::ZERO,
                     report: String::new(),
+                    report_version: 0,
                     spans,
                     names,
                     waiting: self.queue.count(session) as u64,

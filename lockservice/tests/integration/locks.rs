@@ -98,9 +98,11 @@ async fn locks_work_over_a_socket() {
     assert_eq!((rows.len(), rows[0].report.as_str()), (2, "{\"x\":1}"));
     assert!(rows[0].lease_left > lease / 2, "{:?}", rows[0].lease_left);
     a.report("{\"x\":2}".to_owned());
-    for (reports, expected) in [(Reports::Omitted, ""), (Reports::Latest, "{\"x\":1}")] {
+    let latest = Reports::Of(vec![rows[0].session]);
+    for (reports, expected) in [(Reports::Omitted, ""), (latest, "{\"x\":1}")] {
         let rows = remote().list_sessions(reports, deadline).await.unwrap();
         assert_eq!((rows[0].report.as_str(), rows[0].is_silent()), (expected, false));
+        assert!(rows[0].report_version > 0);
     }
     assert_eq!(remote().locks(deadline).await.unwrap().locks.len(), 200);
     let other_cluster = Identity { cluster: ClusterId(8), ..endpoint.me };

@@ -38,7 +38,7 @@ use client::{
 };
 use futures_util::future::join_all;
 use job::workers::{self, KnownWorker};
-use lockservice::internal::Reports;
+use lockservice::internal::{ReportCache, Reports};
 use mapreduce::Peers;
 use metrics::catalog::COORDINATOR_DISK_MISSING;
 use monitor::{
@@ -157,7 +157,9 @@ pub struct Observer {
     client: Client,
     /// The CLUSTER argument for the commands in remedies.
     cluster_argument: Option<String>,
-    reports: Reports,
+    /// `None` stands for the latest ones, through `latest_reports`.
+    reports: Option<Reports>,
+    latest_reports: ReportCache,
     /// Created at the first use.
     handles: OnceLock<(Remote, Access, Peers)>,
     connections: Mutex<BTreeMap<(Role, String), rpc::Client>>,
@@ -177,7 +179,8 @@ impl Observer {
             world,
             client,
             cluster_argument: None,
-            reports: Reports::Fresh,
+            reports: Some(Reports::Fresh),
+            latest_reports: ReportCache::default(),
             handles,
             connections,
         }
@@ -185,14 +188,14 @@ impl Observer {
 
     /// An observer in a coordinator's process, whose `remote` already follows the membership.
     pub(crate) fn of_coordinator(world: &World, client: &Client, remote: Remote) -> Self {
-        let observer = Self::with_tls_enabled(world, client).with_reports(Reports::Latest);
+        let observer = Self { reports: None, ..Self::with_tls_enabled(world, client) };
         observer.handles.get_or_init(|| observer.connect(remote));
         observer
     }
 
-    /// Chooses the clients' reports. An observer that runs in the background should ask for no fresh ones.
-    pub(crate) fn with_reports(self, reports: Reports) -> Self {
-        Self { reports, ..self }
+    /// Makes the observer ignore the clients' reports.
+    pub(crate) fn without_reports(self) -> Self {
+        Self { reports: Some(Reports::Omitted), ..self }
     }
 
     /// No part of the API. The cluster's history, read with this `timeout` for each request.
@@ -348,10 +351,16 @@ impl Observer {
         let servers = map.servers(deadline).await.or_fail(Kind::Unreachable, unreachable)?;
         // A leader that appeared just before the deadline gets the time to answer.
         let deadline = deadline.max(self.world.clock.now() + SERVER_TIMEOUT);
+        let sessions = async {
+            match &self.reports {
+                Some(reports) => locks.list_sessions(reports.clone(), deadline).await,
+                None => self.latest_reports.sessions(&**locks, deadline).await,
+            }
+        };
         let (status, view, sessions, registered, nodes, volumes) = tokio::join!(
             map.status(deadline),
             map.view(0, deadline),
-            locks.list_sessions(self.reports, deadline),
+            sessions,
             membership::read(&**locks, deadline),
             self.nodes(deadline),
             map.catalog(deadline),
@@ -518,10 +527,8 @@ impl Source for Observer {
 
     async fn sessions(&self) -> Option<Vec<Session>> {
         let locks = &self.handles().1.services.locks;
-        let rows = locks
-            .list_sessions(Reports::Latest, self.world.clock.now() + LEADER_TIMEOUT)
-            .await
-            .ok()?;
+        let deadline = self.world.clock.now() + LEADER_TIMEOUT;
+        let rows = self.latest_reports.sessions(&**locks, deadline).await.ok()?;
         Some(rows.into_iter().filter_map(|row| session(&SessionRow::from(row))).collect())
     }
 

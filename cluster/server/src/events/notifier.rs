@@ -9,7 +9,6 @@ use std::{
 };
 
 use client::{config::Client, failure::Outcome};
-use lockservice::internal::Reports;
 use monitor::{
     Problem,
     internal::{Ending, Event, Fault},
@@ -101,7 +100,7 @@ struct Notifier {
 impl Notifier {
     async fn run(self, client: Client) {
         let connect = || {
-            let observer = Observer::new(&self.world, &client)?.with_reports(Reports::Omitted);
+            let observer = Observer::new(&self.world, &client)?.without_reports();
             require_rights(&self.world)?;
             Outcome::Ok((observer.event_ring(REGISTRY_TIMEOUT), observer))
         };

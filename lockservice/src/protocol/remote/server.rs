@@ -150,10 +150,10 @@ impl LockService for Adapter {
         request: Request<proto::SessionsQuestion>,
     ) -> RpcResult<proto::SessionRows> {
         let question = request.into_inner();
-        let reports = match question {
-            proto::SessionsQuestion { omits_reports: true, .. } => Reports::Omitted,
-            proto::SessionsQuestion { takes_latest_reports: true, .. } => Reports::Latest,
-            _ => Reports::Fresh,
+        let reports = match &question.only[..] {
+            [] if question.omits_reports => Reports::Omitted,
+            [] => Reports::Fresh,
+            only => Reports::Of(only.iter().copied().map(SessionId).collect()),
         };
         let rows = self.shard(question.shard)?.list_sessions(reports, self.deadline()).await;
         let rows = rows.map_err(|error| to_status(&error))?;

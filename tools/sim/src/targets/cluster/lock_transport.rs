@@ -282,8 +282,9 @@ impl Service for LockConnection {
         reports: Reports,
         deadline: Time,
     ) -> Result<Vec<SessionRow>, Error> {
-        self.call(deadline, |service_slot, until| async move {
-            service_slot.list_sessions(reports, until).await
+        self.call(deadline, move |service_slot, until| {
+            let reports = reports.clone();
+            async move { service_slot.list_sessions(reports, until).await }
         })
         .await
     }

@@ -456,8 +456,10 @@ impl Service for Connection {
         reports: Reports,
         deadline: Time,
     ) -> Result<Vec<SessionRow>, Error> {
-        let list =
-            handler(move |server, until| async move { server.list_sessions(reports, until).await });
+        let list = handler(move |server, until| {
+            let reports = reports.clone();
+            async move { server.list_sessions(reports, until).await }
+        });
         self.call(deadline, list).await
     }
 
