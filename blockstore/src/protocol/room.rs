@@ -119,7 +119,7 @@ pub struct PausedBackfill {
     pub server: ServerId,
     /// Its free bytes.
     pub free: u64,
-    /// The free bytes above which all its backfills continue.
+    /// The free bytes that its backfills leave to the writers.
     pub margin: u64,
     /// The bytes that remain to be copied to it.
     pub backlog: u64,

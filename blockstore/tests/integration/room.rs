@@ -92,7 +92,9 @@ async fn expect_pause(cluster: &Cluster, id: u64, margin: u64) -> PausedBackfill
     let expected = margin.cast_signed()..(margin + TOLERANCE).cast_signed();
     assert!(expected.contains(&free(cluster, id)), "{} blocks are free", free(cluster, id));
     let [pause] = pauses(cluster).await.try_into().unwrap();
-    assert_eq!(pause.server.0, id);
+    assert_eq!((pause.server.0, pause.margin), (id, margin * BLOCK));
+    let servers = cluster.coordinator.servers(Time::NEVER).await.unwrap();
+    assert!(servers.iter().all(|it| it.pace == 0), "a paused copy has no rate: {servers:?}");
     pause
 }
 

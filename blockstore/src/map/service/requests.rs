@@ -231,7 +231,12 @@ impl MapService for MapServer {
     async fn servers(&self, deadline: Time) -> Result<Vec<ServerInfo>, MapError> {
         self.init_leader(deadline).await?;
         Ok(self.decide(|it, view| {
-            view.map.servers.keys().filter_map(|id| it.leases.info(view, *id)).collect()
+            let info = |id: &ServerId| {
+                let info = it.leases.info(view, *id)?;
+                let pause = Target::new(&it.leases, view, *id).and_then(|target| target.pause());
+                Some(ServerInfo { pace: if pause.is_some() { 0 } else { info.pace }, ..info })
+            };
+            view.map.servers.keys().filter_map(info).collect()
         }))
     }
 

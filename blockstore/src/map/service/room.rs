@@ -89,10 +89,10 @@ impl<'a> Target<'a> {
         let waiting: Vec<&Row> = self.awaited_rows().map(|(_, row)| row).filter(waits).collect();
         let members = waiting.iter().flat_map(|row| &row.chain).map(|replica| replica.server);
         let draining: BTreeSet<ServerId> = members.filter(|id| is_draining(map, *id)).collect();
-        (!waiting.is_empty()).then(|| PausedBackfill {
+        Some(PausedBackfill {
             server: self.id,
             free: self.free,
-            margin: self.usual_margin,
+            margin: waiting.iter().map(|row| self.margin_for(row).unwrap_or(0)).min()?,
             backlog: self.backlog,
             lacks_copies: waiting.iter().any(|row| map.is_short(row)),
             draining: draining.into_iter().collect(),

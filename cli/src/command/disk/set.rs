@@ -83,9 +83,9 @@ impl Context<'_> {
                 bar.set_position(copied);
             } else if clock.now().since(grown_at) > self.timeout {
                 let remedy = format!(
-                    "see the log of `plumeria run` or `plumeria doctor`, and repeat the command. If the \
-                     old SSD has failed, mount an empty one in its place and run `plumeria disk \
-                     replace {}`",
+                    "remove the cause that `plumeria doctor` names, and restart `plumeria run`, which \
+                     tries again. Only if the old SSD has failed, mount an empty one in its place and \
+                     run `plumeria disk replace {}`",
                     disk.server
                 );
                 return Err(Failure::new(Kind::Failed, remedy));

@@ -194,9 +194,12 @@ pub(super) fn problem(finding: &Finding, conditions: &Conditions) -> Problem {
             let work = if draining.is_empty() { "repair" } else { "drain" };
             let [free, margin, backlog] =
                 [*free_bytes, *margin_bytes, *backlog_bytes].map(format::bytes);
+            let reason = match margin_bytes {
+                0 => "is full: data with only one copy takes even the room for writers".to_owned(),
+                _ => format!("has {free} free, and keeps {margin} for writers"),
+            };
             let summary = format!(
-                "a {work} has paused with {backlog} left to copy, because block server {node} has \
-                 {free} free, and keeps {margin} for writers"
+                "a {work} has paused with {backlog} left to copy, because block server {node} {reason}"
             );
             degraded("repair_paused", summary, paused_repair_remedy(*node, draining, conditions))
         }

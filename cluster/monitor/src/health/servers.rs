@@ -110,8 +110,12 @@ pub(super) fn space_remedy(node: u64, conditions: &Conditions) -> String {
         || "add a block server".to_owned(),
         |machine| format!("add a disk with `plumeria disk add PATH` on {}", machine.name),
     );
+    let disk = match conditions.fast_devices.contains_key(&node) {
+        true => "that disk or its SSD (`plumeria disk ls` shows which is full)",
+        false => "that disk",
+    };
     let mut remedy = format!(
-        "remove other programs' files from that disk, delete files or snapshots (`plumeria volume \
+        "remove other programs' files from {disk}, delete files or snapshots (`plumeria volume \
          ls {cluster}` shows who uses the space), or {grow}"
     );
     if conditions.reweighting_helps {
