@@ -83,15 +83,15 @@ pub struct Comparison {
     pub to: Volume,
     /// The unit of the result.
     pub granularity: Granularity,
-    /// The first view is what snapshots and clones keep of the second.
-    pub(crate) is_from_shared: bool,
+    /// Leaves out the blocks that the second view shares with a snapshot or a clone.
+    pub(crate) omits_shared: bool,
 }
 
 impl Comparison {
     /// Compares `from` with `to`.
     #[must_use]
     pub const fn new(from: Option<Volume>, to: Volume, granularity: Granularity) -> Self {
-        Self { from, to, granularity, is_from_shared: false }
+        Self { from, to, granularity, omits_shared: false }
     }
 }
 

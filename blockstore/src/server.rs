@@ -12,7 +12,7 @@
 //! | background work | `resync`, `backfill`, `collect`, `verify`, `chunk_index`, `confirm`, `slow_peers`, `ended_sessions` |
 //! | client requests | `replication`, `reads`, `journals`, `changes`, `usage` |
 //! | calls | `members`, `local_member`, `peers`, `map_session` |
-//! | state | `context`, `lease`, `replicas`, `fences`, `stamps`, `space`, `backfill_room`, `reports`, `sync_latency` |
+//! | state | `context`, `lease`, `replicas`, `fences`, `stamps`, `space`, `backfill_room`, `reports`, `deletions`, `sync_latency` |
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -53,6 +53,7 @@ mod config;
 mod confirm;
 mod context;
 mod core;
+mod deletions;
 mod disk_check;
 mod ended_sessions;
 mod fences;

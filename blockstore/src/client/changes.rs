@@ -55,7 +55,7 @@ impl Client {
         let view = self.core.config.volume;
         let hashes = HashRange { first: chunk_hash(view, chunk), last: u64::MAX };
         let all = Comparison::new(None, view, Granularity::Block);
-        let comparison = Comparison { is_from_shared: only_own, ..all };
+        let comparison = Comparison { omits_shared: only_own, ..all };
         let page = self.core.list_page(comparison, hashes).await?;
         let found = page.chunks.into_iter().find(|it| it.number == chunk);
         Ok(found.into_iter().flat_map(|it| it.ranges).filter(|it| it.is_stored).collect())

@@ -166,6 +166,7 @@ pub(crate) fn heartbeat(x: &Heartbeat) -> pb::Heartbeat {
         ready: joined(&x.ready),
         owed: x.owed.iter().map(|(id, bytes)| pb::Owed { server: id.0, bytes: *bytes }).collect(),
         stored: x.stored,
+        is_collecting: x.is_collecting,
     }
 }
 
@@ -195,6 +196,7 @@ pub(crate) fn from_heartbeat(x: &pb::Heartbeat) -> Heartbeat {
         ready: from_joined(&x.ready),
         owed: x.owed.iter().map(|owed| (ServerId(owed.server), owed.bytes)).collect(),
         stored: x.stored,
+        is_collecting: x.is_collecting,
     }
 }
 

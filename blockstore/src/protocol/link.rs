@@ -89,6 +89,8 @@ pub struct Heartbeat {
     pub owed: Vec<(ServerId, u64)>,
     /// The bytes of the server's blocks. `None` before version 10.
     pub stored: Option<u64>,
+    /// Whether this head has yet to free the space of a deletion.
+    pub is_collecting: bool,
 }
 
 /// The reply to a heartbeat: a renewed lease.

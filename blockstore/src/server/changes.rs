@@ -42,7 +42,7 @@ fn find_views(replica: &ChainReplica, request: &ListChanges) -> Result<Views, Re
         machine.check_serving(request.chain)?;
         machine.catalog()
     };
-    let Comparison { from, to, granularity, is_from_shared } = request.comparison;
+    let Comparison { from, to, granularity, omits_shared } = request.comparison;
     if from.is_some_and(|from| from.base() != to.base()) {
         return Err(Refusal::Invalid("the snapshots belong to unrelated volumes".to_owned()));
     }
@@ -50,10 +50,11 @@ fn find_views(replica: &ChainReplica, request: &ListChanges) -> Result<Views, Re
         Ok(view) => Ok(view.cloned().unwrap_or_default()),
         Err(missing) => Err(missing.refusal(volume)),
     };
-    let second = lineage(to)?;
-    let first = match is_from_shared {
-        true => catalog.family(to).and_then(|family| family.shared_part(&second)),
-        false => from.map(lineage).transpose()?,
-    };
-    Ok(Views { base: to.base(), from: first, to: second, granularity })
+    Ok(Views {
+        base: to.base(),
+        from: from.map(lineage).transpose()?,
+        to: lineage(to)?,
+        granularity,
+        except_shared: omits_shared.then_some(catalog),
+    })
 }

@@ -76,11 +76,16 @@ impl Collector {
             delay.await;
             let Some(collector) = Weak::upgrade(&collector) else { return };
             let mut suspects = Suspects::new();
+            let mut finish = Some(collector.context.deletions.begin_round());
             for replica in collector.context.replicas.all() {
                 if let Err(refusal) = collector.collect_group(&replica, &mut suspects).await {
                     let group = replica.group.0;
                     tracing::debug!(group, %refusal, "garbage collection failed; retrying");
+                    finish = None;
                 }
+            }
+            if let Some(finish) = finish {
+                finish();
             }
             collector.is_running.store(false, SeqCst);
         });

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use world::{World, watch};
 
-use super::{lease::Lease, monitoring::ServerMetrics, replicas::Replicas};
+use super::{deletions::Deletions, lease::Lease, monitoring::ServerMetrics, replicas::Replicas};
 use crate::{
     ids::ServerId,
     protocol::message::Refusal,
@@ -20,6 +20,7 @@ pub(super) struct Context {
     pub(super) lease: Lease,
     pub(super) replicas: Replicas,
     pub(super) metrics: ServerMetrics,
+    pub(super) deletions: Deletions,
     /// Set to the reason when the server fails.
     failed: watch::Sender<Option<String>>,
 }
@@ -33,6 +34,7 @@ impl Context {
             lease: Lease::new(world, server),
             replicas: Replicas::new(),
             metrics: ServerMetrics::default(),
+            deletions: Deletions::default(),
             failed: watch::channel(None).0,
         })
     }

@@ -175,6 +175,7 @@ impl Heartbeats {
             ready: self.reports.ready(),
             owed: self.backfills.backlog(),
             stored: Some(usage.slots * BLOCK),
+            is_collecting: self.context.deletions.report(),
         })
     }
 }

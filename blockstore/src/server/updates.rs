@@ -142,6 +142,9 @@ impl MapUpdates {
                 replica.has_changed.store(true, std::sync::atomic::Ordering::SeqCst);
             }
             if catalog.is_in_use() {
+                if has_catalog {
+                    self.context.deletions.note();
+                }
                 self.collector.start_round();
             }
             known.map = update.known.map;

@@ -154,12 +154,6 @@ impl<'a> Family<'a> {
         }
     }
 
-    /// The part of a member's `live` lineage that other views read too; `None` if there are none.
-    pub(crate) fn shared_part(self, live: &Lineage) -> Option<Lineage> {
-        let others = self.views().filter(|(_, view)| *view != live);
-        Some(live.up_to(others.map(|(_, view)| live.last_common(view)).max()?))
-    }
-
     /// Whether another view reads every older version that the writer of `epoch` does. A write then
     /// leaves nothing to collect.
     pub(crate) fn keeps_overwritten_blocks(self, epoch: u32) -> bool {

@@ -25,6 +25,12 @@ impl Family<'_> {
         epochs.iter().copied().filter(is_unreferenced).collect()
     }
 
+    /// Whether another view reads the version that `view` reads, so that overwriting it takes space.
+    pub(crate) fn is_shared(self, view: &Lineage, epochs: &[u32]) -> bool {
+        let version = visible(view, epochs);
+        self.views().any(|(_, other)| other != view && visible(other, epochs) == version)
+    }
+
     /// The versions that hide no older one. If such a version is a whiteout, it is not needed.
     pub(crate) fn oldest_versions(self, epochs: &[u32]) -> Vec<u32> {
         let hides_nothing = |(position, epoch): &(usize, u32)| {

@@ -1,6 +1,6 @@
 //! Finds the blocks and pages that two views of a store read differently.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
     HashRange, Store, StoreError,
@@ -13,7 +13,7 @@ use crate::{
     disk::{BLOCK, PAGE},
     ids::{BlockId, Volume},
     protocol::message::BlockContent,
-    snapshot::{EpochSet, Lineage, visibility::visible},
+    snapshot::{Catalog, EpochSet, Lineage, visibility::visible},
 };
 
 /// A listing ends with the chunk in which its work reaches this limit. The unit is one block.
@@ -29,6 +29,8 @@ pub(crate) struct Views {
     pub(crate) from: Option<Lineage>,
     pub(crate) to: Lineage,
     pub(crate) granularity: Granularity,
+    /// Leaves out the blocks that `to` shares with another view of this catalog.
+    pub(crate) except_shared: Option<Arc<Catalog>>,
 }
 
 impl Views {
@@ -58,9 +60,13 @@ impl Views {
         stored: &StoredChunk,
         work: &mut u64,
     ) -> Result<ChangedChunk, StoreError> {
+        let family = self.except_shared.as_ref().and_then(|catalog| catalog.family(self.base));
         let mut differing = BTreeMap::new();
         for (epochs, blocks) in stored.by_epochs() {
             *work += blocks.len() * epochs.len() as u64;
+            if family.is_some_and(|family| family.is_shared(&self.to, &epochs)) {
+                continue;
+            }
             let before = self.from.as_ref().and_then(|view| visible(view, &epochs));
             let after = visible(&self.to, &epochs);
             if before != after && !(before > after && InternalBug::ListOnlyNewer.is_enabled()) {

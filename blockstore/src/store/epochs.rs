@@ -36,6 +36,10 @@ impl Blocks {
         Self { volume: block.volume.base(), first, last: first + (CHUNK_BLOCKS - 1) }
     }
 
+    pub(crate) const fn only(block: BlockId) -> Self {
+        Self { volume: block.volume.base(), first: block.block, last: block.block }
+    }
+
     /// The number of the chunk.
     pub(crate) const fn number(self) -> u64 {
         self.first / CHUNK_BLOCKS
@@ -116,7 +120,7 @@ pub(crate) fn resolve(
     view: &Lineage,
     block: BlockId,
 ) -> Result<BlockId, StoreError> {
-    let one = Blocks { volume: block.volume, first: block.block, last: block.block };
+    let one = Blocks::only(block);
     Ok(one.version(block.block, one.resolve(store, view)?[0]))
 }
 

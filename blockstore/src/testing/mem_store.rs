@@ -311,10 +311,12 @@ impl Store for MemStore {
 
     fn usage(&self) -> Usage {
         let state = self.state.lock();
-        let slots = state.blocks.len() as u64;
+        // As in the engine, a whiteout takes no slot.
+        let has_slot = |block: &Block| block.pages.iter().any(Option::is_some);
+        let slots = state.blocks.values().filter(|block| has_slot(block)).count() as u64;
         let limited = |all: u64| {
             let is_new = |(key, dirty): &(&Key, &DirtyBlock)| {
-                dirty.mask() != 0 && !state.blocks.contains_key(key)
+                dirty.mask() != 0 && !state.blocks.get(key).is_some_and(has_slot)
             };
             // As in the engine, the dirty bytes are reported apart.
             let new = state.dirty.blocks.iter().filter(is_new);

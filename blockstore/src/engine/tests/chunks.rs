@@ -144,7 +144,8 @@ fn rows_scanned(stored: u64) -> Vec<u64> {
         count();
         let view = |volume| catalog.view(volume).unwrap().unwrap().clone();
         let (from, to, granularity) = (Some(view(from)), view(to), Granularity::Block);
-        let page = Views { base: VOLUME, from, to, granularity }.list(store, group).unwrap();
+        let views = Views { base: VOLUME, from, to, granularity, except_shared: None };
+        let page = views.list(store, group).unwrap();
         assert_eq!(page.chunks.len(), 3);
         count();
         space::measure_snapshots(store, &catalog, VOLUME, group, Default::default()).unwrap();

@@ -21,7 +21,7 @@ use crate::{
 const SETTLE_LEASES: u32 = 2;
 /// The shortest time between two plans for writers that lack space.
 const MIN_PLAN_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a writer waits for groups to move before it is refused. Far below a mount's deadline.
+/// How long a writer waits for room before it is refused. Far below a mount's deadline.
 const MAX_WRITER_WAIT: Duration = Duration::from_secs(20);
 /// After this time, a writer that was refused may wait again.
 const WRITER_WAIT_PERIOD: Duration = Duration::from_secs(120);

@@ -27,6 +27,8 @@ pub(super) struct Lease {
     pub(super) space: Option<Space>,
     pub(super) report: SpaceReport,
     pub(super) dirty: u64,
+    /// The server has yet to free the space of a deletion.
+    pub(super) is_collecting: bool,
     /// The bytes of the server's blocks. `None` until it reports them, which version 5 never does.
     pub(super) stored: Option<u64>,
     /// The version in the stamp that the server has on its disk.
@@ -168,6 +170,11 @@ impl Leases {
         let lease = self.servers.get(&id);
         map.servers.get(&id).is_some_and(|it| it.up)
             && lease.is_some_and(|it| it.stop.is_none() && !it.revoked && now < it.until)
+    }
+
+    /// Whether a running server has yet to free the space of a deletion.
+    pub(super) fn awaits_collection(&self, view: View<'_>) -> bool {
+        self.servers.iter().any(|(id, lease)| lease.is_collecting && self.is_running(view, *id))
     }
 
     /// The space that the server last reported.

@@ -112,6 +112,7 @@ impl MapService for MapServer {
             lease.confirmed = lease.confirmed.max(heartbeat.confirmed);
             (lease.space, lease.report.received) = (Some(heartbeat.space), received);
             lease.dirty = heartbeat.dirty_bytes;
+            lease.is_collecting = heartbeat.is_collecting;
             lease.stored = heartbeat.stored.or(lease.stored);
         })?;
         if !knows_epochs {

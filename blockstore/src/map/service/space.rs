@@ -5,7 +5,8 @@
 //! The request needs no message of its own: the leader ends the server's long poll for news early,
 //! and a server sends a heartbeat whenever a poll ends.
 //!
-//! While groups move off the server that is full, a refusal is delayed for a limited time.
+//! A refusal is delayed for a limited time while groups move off the server that is full, or garbage
+//! collection frees what was deleted.
 
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ use crate::{
 
 /// How long a refusal waits for new heartbeats.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
-/// The delay of the reply that makes a writer retry while groups move.
+/// The delay of the reply that makes a writer retry.
 const WAIT_INTERVAL: Duration = Duration::from_millis(100);
 
 impl MapServer {
@@ -49,7 +50,7 @@ impl MapServer {
         Ok(granted)
     }
 
-    /// Makes a session that lacks space ask again while groups move off the fullest server.
+    /// Makes a session that lacks space ask again while more is expected.
     async fn delay_refusal(
         &self,
         session: Fence,
@@ -62,9 +63,15 @@ impl MapServer {
             self.balance(true, deadline).await?;
         }
         let waits = self.decide(|leader, view| {
-            !view.map.fences.contains(session)
-                && (will_have_space(&leader.leases, view, request.least)
-                    || expects_filled_disk_to_leave(&leader.leases, view))
+            let expects_space = leader.leases.awaits_collection(view)
+                || will_have_space(&leader.leases, view, request.least)
+                || expects_filled_disk_to_leave(&leader.leases, view);
+            if !expects_space {
+                // A later deletion gets the whole time.
+                leader.balancer.end_wait(session);
+            }
+            expects_space
+                && !view.map.fences.contains(session)
                 && leader.balancer.may_wait(session, now)
         });
         if !waits {
@@ -72,7 +79,7 @@ impl MapServer {
         }
         self.leader.lock().balancer.expect_repeat(session, request.spent);
         self.world.clock.sleep_until(deadline.min(now + WAIT_INTERVAL)).await;
-        Err(MapError::NotYet("data is moving off a full block server".to_owned()))
+        Err(MapError::NotYet("a full block server is making room".to_owned()))
     }
 
     /// Waits until all active servers have reported their space to this leader, at most for its

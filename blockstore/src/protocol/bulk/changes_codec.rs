@@ -15,7 +15,7 @@ pub(super) fn request(x: ListChanges) -> pb::ListChanges {
         to: x.comparison.to.0,
         compare_pages: x.comparison.granularity == Granularity::Page,
         first_hash: x.first_hash,
-        from_shared: x.comparison.is_from_shared,
+        omits_shared: x.comparison.omits_shared,
     }
 }
 
@@ -28,7 +28,7 @@ pub(super) fn from_request(x: pb::ListChanges) -> ListChanges {
             from: x.from.map(Volume),
             to: Volume(x.to),
             granularity,
-            is_from_shared: x.from_shared,
+            omits_shared: x.omits_shared,
         },
         first_hash: x.first_hash,
     }

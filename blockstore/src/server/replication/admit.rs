@@ -79,10 +79,29 @@ impl Replication {
                 self.admit(replica, chain, Origin::Client, ticket, mutation, prepared)?
             {
                 if let Some((change, changed)) = mutation.data().zip(changed) {
-                    note_garbage(replica, &catalog, change, changed);
+                    self.note_garbage(replica, &catalog, change, changed);
                 }
                 return Ok(admission);
             }
+        }
+    }
+
+    /// Records the `chunks` of a mutation if it may leave versions that no view reads.
+    fn note_garbage(
+        &self,
+        replica: &ChainReplica,
+        catalog: &Catalog,
+        change: &Change,
+        chunks: Vec<u64>,
+    ) {
+        let volume = change.volume();
+        let Some(family) = catalog.family(volume) else { return };
+        let is_deletion = matches!(change, Change::Discard(_)) && !chunks.is_empty();
+        if is_deletion || !family.keeps_overwritten_blocks(volume.epoch()) {
+            replica.garbage.lock().extend(chunks);
+        }
+        if is_deletion {
+            self.context.deletions.note();
         }
     }
 
@@ -175,13 +194,4 @@ fn changed_chunks(change: &Change, prepared: &Prepared) -> Vec<u64> {
     };
     chunks.dedup();
     chunks
-}
-
-/// Records the `chunks` of a mutation if it may leave versions that no view reads.
-fn note_garbage(replica: &ChainReplica, catalog: &Catalog, change: &Change, chunks: Vec<u64>) {
-    let volume = change.volume();
-    let Some(family) = catalog.family(volume) else { return };
-    if matches!(change, Change::Discard(_)) || !family.keeps_overwritten_blocks(volume.epoch()) {
-        replica.garbage.lock().extend(chunks);
-    }
 }

@@ -21,7 +21,10 @@ use crate::{
         request::{ServerReply, ServerRequest},
     },
     server::replica::ChainReplica,
-    store::{Store, StoreError, epochs},
+    store::{
+        Store, StoreError,
+        epochs::{self, Blocks},
+    },
 };
 
 fn write_of(mutation: &Mutation) -> Option<&Write> {
@@ -173,15 +176,15 @@ impl Replication {
             let views = family.and_then(|it| Some((it.writer_of(volume.epoch())?, it)));
             let of_block = |block| -> Result<SlotUse, StoreError> {
                 let stored = views.map_or(Ok(block), |it| epochs::resolve(store, it.0, block))?;
-                let shared = views.and_then(|(live, family)| family.shared_part(live));
-                let is_shared = shared.is_some_and(|it| it.contains(stored.volume.epoch()));
-                Ok(if is_shared || !store.has_pages(stored)? {
-                    SlotUse::Adds
-                } else if stored == block {
-                    SlotUse::InPlace
-                } else {
-                    SlotUse::Replaces
-                })
+                if !store.has_pages(stored)? {
+                    return Ok(SlotUse::Adds);
+                }
+                let Some((live, family)) = views.filter(|_| stored != block) else {
+                    return Ok(SlotUse::InPlace);
+                };
+                let versions = Blocks::only(block).versions(store)?;
+                let is_shared = versions.values().any(|epochs| family.is_shared(live, epochs));
+                Ok(if is_shared { SlotUse::Adds } else { SlotUse::Replaces })
             };
             blocks.clone().try_fold(SlotUse::InPlace, |most, block| {
                 Ok(most.max(of_block(BlockId { volume, block })?))

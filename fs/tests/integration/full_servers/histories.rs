@@ -16,10 +16,7 @@ use bytes::Bytes;
 use fs::{InodeNo, mkfs};
 use lockservice::Locks as _;
 use wire::{ClusterId, Identity, NodeId, Role};
-use world::{
-    Address,
-    internal::testing::{eventually, virtual_time},
-};
+use world::{Address, internal::testing::virtual_time};
 
 use super::fill_with_file;
 use crate::common::{Mount, ROOT, Rng, Volume, patient_config};
@@ -38,6 +35,8 @@ enum History {
     DeletedClone,
     /// The snapshot stays, and the overwritten file is newer.
     EarlierSnapshot,
+    /// The clone stays, and has deleted its copy of the file.
+    DeletedInClone,
 }
 
 struct Cluster {
@@ -80,28 +79,33 @@ impl Cluster {
             servers.push(server);
         }
         let cluster = Self { volume, map, pool, _servers: servers };
-        let disk: Arc<dyn VirtualDisk> = cluster.open(ADMIN).await;
+        let disk: Arc<dyn VirtualDisk> = cluster.open(MAIN, ADMIN).await;
         let root = mkfs::Root { uid: 0, gid: 0, mode: 0o755 };
         mkfs::format(&cluster.volume.world, &disk, root).await.unwrap();
         cluster
     }
 
-    async fn open(&self, session: Fence) -> Arc<Client> {
-        let world = &self.volume.world;
+    async fn open(&self, volume: blockstore::ids::Volume, session: Fence) -> Arc<Client> {
         let dial = Arc::new(self.pool.clone());
-        Client::open(world, self.map.clone(), dial, ClientConfig::new(session)).await.unwrap()
+        let config = ClientConfig { volume, ..ClientConfig::new(session) };
+        Client::open(&self.volume.world, self.map.clone(), dial, config).await.unwrap()
     }
 
     async fn mount(&self) -> Mount {
+        self.mount_volume(MAIN).await
+    }
+
+    /// All volumes have the same locks, so only one may be mounted at a time.
+    async fn mount_volume(&self, volume: blockstore::ids::Volume) -> Mount {
         let clerk = self.volume.locks.open("test").await.unwrap();
-        let disk = self.open(Fence(clerk.session().0)).await;
+        let disk = self.open(volume, Fence(clerk.session().0)).await;
         self.volume.start(clerk, disk, patient_config()).await
     }
 
     async fn run(&self, volume: blockstore::ids::Volume, command: Command) -> Arc<Catalog> {
         let deadline = self.volume.world.clock.now() + Duration::from_secs(10);
         let catalog = self.map.snapshot(volume, command, deadline).await.unwrap();
-        self.open(ADMIN).await.sync_catalog(&catalog).await.unwrap();
+        self.open(MAIN, ADMIN).await.sync_catalog(&catalog).await.unwrap();
         catalog
     }
 
@@ -144,7 +148,14 @@ async fn overwrite_when_full(history: History, small: u64, remounts: bool) {
     mount.fs.close().await.unwrap();
     let deletion = match history {
         History::Plain | History::EarlierSnapshot => None,
-        _ => Some(cluster.keep_view(history == History::DeletedClone).await),
+        History::DeletedSnapshot => Some(cluster.keep_view(false).await),
+        History::DeletedClone => Some(cluster.keep_view(true).await),
+        History::DeletedInClone => {
+            let clone = cluster.mount_volume(cluster.keep_view(true).await.0).await;
+            clone.fs.unlink(ROOT, b"image").await.unwrap();
+            clone.fs.close().await.unwrap();
+            None
+        }
     };
 
     let other = cluster.mount().await;
@@ -177,8 +188,7 @@ async fn overwrite_when_full(history: History, small: u64, remounts: bool) {
 
     assert_eq!(other.fs.unlink(ROOT, b"filler").await, Ok(()), "{case}");
     let more = Bytes::from(vec![5; 4 << 20]);
-    let fits = async || other.fs.write(late, 2 << 20, more.clone()).await.is_ok();
-    eventually("the space of the deleted file is free", fits).await;
+    assert_eq!(other.fs.write(late, 2 << 20, more).await, Ok(()), "{case}");
     assert_eq!(other.fs.close().await, Ok(()), "{case}");
 }
 
@@ -211,4 +221,37 @@ async fn overwrites_are_accepted_and_synced_after_the_last_clone() {
 #[test]
 async fn overwrites_are_accepted_and_synced_in_a_file_that_no_snapshot_has() {
     overwrite_after(History::EarlierSnapshot).await;
+}
+
+#[virtual_time]
+#[test]
+async fn overwrites_are_accepted_and_synced_in_a_file_that_a_clone_has_deleted() {
+    overwrite_after(History::DeletedInClone).await;
+}
+
+/// Only garbage collection frees a block from before a snapshot, also once that snapshot is gone.
+#[virtual_time]
+#[test]
+async fn space_is_usable_right_after_a_deletion() {
+    for (small, deletes_view_last) in [(3, false), (1, false), (3, true), (1, true)] {
+        let cluster = Cluster::start(small).await;
+        let mount = cluster.mount().await;
+        mount.file(ROOT, "old", &vec![1; 16 << 20]).await;
+        mount.fs.close().await.unwrap();
+        let (volume, deletion) = cluster.keep_view(false).await;
+        let mount = cluster.mount().await;
+        if deletes_view_last {
+            mount.fs.unlink(ROOT, b"old").await.unwrap();
+            fill_with_file(&mount, "filler").await;
+            cluster.run(volume, deletion).await;
+        } else {
+            cluster.run(volume, deletion).await;
+            fill_with_file(&mount, "filler").await;
+            mount.fs.unlink(ROOT, b"old").await.unwrap();
+        }
+        let new = mount.file(ROOT, "new", b"").await;
+        let written = mount.fs.write(new, 0, Bytes::from(vec![2; 8 << 20])).await;
+        assert_eq!(written, Ok(()), "{small} small servers, view last: {deletes_view_last}");
+        assert_eq!(mount.fs.close().await, Ok(()));
+    }
 }
