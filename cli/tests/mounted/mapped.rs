@@ -259,10 +259,24 @@ fn records_behind_a_mapped_header_survive() {
     run_case("mappings", "records_behind_a_mapped_header", &mounts);
 }
 
+fn race_on_two_mounts(case: &str) {
+    let cluster = mounted_twice();
+    run_case("mappings", case, &[cluster.text("mnt"), cluster.text("mnt2")]);
+}
+
 #[test]
 fn write_beside_a_store_keeps_appended_bytes() {
-    let cluster = mounted_twice();
-    run_case("mappings", "write_beside_a_store", &[cluster.text("mnt"), cluster.text("mnt2")]);
+    race_on_two_mounts("write_beside_a_store");
+}
+
+#[test]
+fn direct_write_beside_a_store_loses_nothing() {
+    race_on_two_mounts("direct_write_beside_a_store");
+}
+
+#[test]
+fn stores_and_overwrites_of_one_page_undo_nothing() {
+    race_on_two_mounts("stores_beside_overwrites");
 }
 
 /// Prints the size of the kernel's folios. Fails if they are larger than the mount assumes, as they

@@ -84,6 +84,11 @@ bugs! {
         "the kernel extends a file from a size that another mount has raised",
         Test("extension_beside_a_fault_zeroes_no_data")
     ),
+    FaultOvertakesWrite(
+        "fault-overtakes-write",
+        "a page fault caches the old bytes of a direct write, and a store sends them back",
+        Test("store_beside_a_direct_write_undoes_nothing")
+    ),
     ZeroedGapKept(
         "zeroed-gap-kept",
         "pages stay cached that a write beyond an old size may have zeroed",

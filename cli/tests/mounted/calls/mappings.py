@@ -6,7 +6,11 @@ import mmap
 import os
 import random
 import struct
+import sys
+import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from functools import partial
 from http.client import HTTPConnection
 
 from support import TIMEOUT, checked, equal, libc, main, read, write
@@ -28,6 +32,10 @@ class Mapping:
         os.ftruncate(self.file, size)
         # A fault beyond the kernel's size gives SIGBUS. The kernel has at least this size.
         self.known_size = size
+
+    def address(self):
+        """Unlike an assignment, a call of `ctypes` lets other threads run during its page fault."""
+        return ctypes.addressof(ctypes.c_char.from_buffer(self.view))
 
     def close(self):
         self.view.close()
@@ -143,14 +151,12 @@ def write_beside_a_store(a, b):
         for number in range(30):
             write(f"{a}/file-{number}", b"x" * 100)
             mapping = Mapping(f"{a}/file-{number}")
-            address = ctypes.addressof(ctypes.c_char.from_buffer(mapping.view))
             with open(f"{b}/file-{number}", "ab", buffering=0) as log:
                 log.write(b"y" * 50)
             overlaps = number % 3 > 0
-            # Unlike an assignment, `memset` lets the other thread run during the fault.
             if overlaps:
                 written = thread.submit(os.pwrite, mapping.file, b"z" * 10, 150)
-                ctypes.memset(address, ord("s"), 100)
+                ctypes.memset(mapping.address(), ord("s"), 100)
                 written.result()
             else:
                 mapping.view[:150] = b"s" * 100 + bytes(50)
@@ -158,6 +164,67 @@ def write_beside_a_store(a, b):
             mapping.close()
             appended = b"y" * 50 if overlaps else bytes(50)
             equal(read(f"{b}/file-{number}"), b"s" * 100 + appended + b"z" * 10, f"file {number}")
+
+
+def direct_write_beside_a_store(a, b):
+    """As above, but the store reaches beyond the former end, where a buffered write would zero."""
+    with ThreadPoolExecutor(1) as thread:
+        for number in range(60):
+            write(f"{a}/file-{number}", b"x" * 100)
+            mapping = Mapping(f"{a}/file-{number}")
+            file = os.open(f"{a}/file-{number}", os.O_WRONLY | os.O_DIRECT)
+            with open(f"{b}/file-{number}", "ab", buffering=0) as log:
+                log.write(b"y" * 50)
+            stored = bytes([number % 2]) * 120
+            written = thread.submit(os.pwrite, file, b"z" * 10, 150)
+            ctypes.memmove(mapping.address(), stored, len(stored))
+            written.result()
+            os.close(file)
+            mapping.close()
+            equal(read(f"{b}/file-{number}"), stored + b"y" * 30 + b"z" * 10, f"file {number}")
+
+
+@contextmanager
+def repeated(call):
+    """Repeats `call` on another thread, with the number of each repetition."""
+    stop = threading.Event()
+
+    def repeat():
+        count = 0
+        while not stop.is_set():
+            count += 1
+            call(count)
+
+    with ThreadPoolExecutor(1) as thread:
+        running = thread.submit(repeat)
+        try:
+            yield
+        finally:
+            stop.set()
+        running.result()
+
+
+def stores_beside_overwrites(a, b):
+    """One thread stores to a page while another writes to it. Neither undoes the other."""
+    counter = struct.Struct("<Q")
+    sys.setswitchinterval(0.00001)
+
+    def store(mapping, count):
+        equal(counter.unpack_from(mapping.view)[0], count - 1, "the stored number")
+        ctypes.memmove(mapping.address(), counter.pack(count), counter.size)
+
+    for flags in 0, os.O_DIRECT:
+        write(f"{a}/file", bytes(PAGE))
+        mapping = Mapping(f"{a}/file")
+        file = os.open(f"{a}/file", os.O_RDWR | flags)
+        with repeated(partial(store, mapping)):
+            for number in range(1, 1000):
+                os.pwrite(file, counter.pack(number), 100)
+                equal(counter.unpack_from(mapping.view, 100)[0], number, "the written number")
+        contents = mapping.view[:PAGE]
+        os.close(file)
+        mapping.close()
+        equal(read(f"{b}/file"), contents)
 
 
 def folio_size(a, b, metrics, is_expected_to_be_large):

@@ -129,13 +129,16 @@ impl MountedFs {
         if options.strip {
             self.remove_set_id(ino, process).await?;
         }
+        let target = if options.append {
+            let size = self.fs().cached_size(ino_in(ino)).unwrap_or(offset);
+            FileRange::new(size.min(offset), u64::MAX)
+        } else {
+            FileRange::at(offset, length)
+        };
+        let exclusion = self.pages.exclude_pages(ino, target).await;
         let at = self.write_to_fs(file, offset, bytes, options).await?;
-        // The kernel dropped the pages at `offset` before the request, but a read may have cached
-        // them again.
-        if self.lookups.take_read(ino)
-            || at != offset
-            || !self.kernel.abilities().drops_before_writing
-        {
+        drop(exclusion);
+        if at != offset {
             self.pages.invalidate_pages(ino, FileRange::at(at, length)).await;
         }
         Ok(at)

@@ -56,7 +56,7 @@ pub(crate) struct CachedInode {
     /// The count may include earlier files with this number. An old name keeps such an inode in the
     /// kernel, where no notification reaches it, and a FORGET does not say which one has gone.
     pub(crate) has_older_generations: bool,
-    /// Whether the kernel has read pages since the last [`LookupCounts::take_read`].
+    /// Whether the kernel has read pages; see [`LookupCounts::has_read`].
     read: bool,
     /// Whether there was a lookup since [`LookupCounts::select_unused`] visited the inode.
     referenced: bool,
@@ -206,9 +206,13 @@ impl LookupCounts {
         }
     }
 
-    /// Whether the kernel has read pages of the file since the last call.
-    pub(crate) fn take_read(&self, ino: Ino) -> bool {
-        self.with(ino, |inode| std::mem::take(&mut inode.read)) == Some(true)
+    /// Whether the kernel has read pages of the file since the last call that did not `remember` that.
+    pub(crate) fn has_read(&self, ino: Ino, remember: bool) -> bool {
+        let take = |inode: &mut CachedInode| {
+            let kept = inode.read && remember;
+            std::mem::replace(&mut inode.read, kept)
+        };
+        self.with(ino, take) == Some(true)
     }
 
     /// Whether the kernel references `ino`. The root needs no lookup and is always referenced.

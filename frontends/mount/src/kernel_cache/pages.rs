@@ -18,6 +18,7 @@ use crate::{
     sessions::{KnownFiles as _, Sessions},
 };
 
+mod direct_writes;
 mod drop;
 mod overshoot;
 mod read;
@@ -35,6 +36,7 @@ pub(crate) struct PageCache {
     pub(crate) in_flight: Arc<InFlightIo>,
     pub(crate) size_hints: Arc<SizeHints>,
     probes: read::Probes,
+    direct_writes: direct_writes::DirectWrites,
     suspects: zeroing::Suspects,
 }
 
@@ -53,6 +55,7 @@ impl PageCache {
             in_flight: Arc::new(InFlightIo::new(fuse::page_size())),
             size_hints: Arc::new(SizeHints::new(Arc::clone(lookups))),
             probes: read::Probes::default(),
+            direct_writes: direct_writes::DirectWrites::default(),
             suspects: zeroing::Suspects::default(),
         }
     }

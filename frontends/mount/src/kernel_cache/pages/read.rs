@@ -77,6 +77,7 @@ impl PageCache {
         let _in_flight = self.in_flight.begin(now, ino, range.start(), range.len(), IoKind::Read);
         self.lookups.note_read(ino, range);
         let read = async {
+            self.wait_for_direct_writes(ino, range).await;
             let buffers = self.sessions.read(file, range.start(), range.len()).await?;
             let end = range.start() + total_length(&buffers);
             if !self.exceeds_size(ino, FileRange::new(range.start(), end), arrival)

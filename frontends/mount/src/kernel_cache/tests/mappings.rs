@@ -208,6 +208,29 @@ async fn store_to_a_direct_append_that_is_applied_late_is_kept() {
     .await;
 }
 
+/// The WRITE of two pages arrives after 20 ms. A slow fault of the second page holds up its invalidation.
+#[virtual_time]
+#[test]
+async fn store_beside_a_direct_write_undoes_nothing() {
+    let last = page_size() - 1;
+    for (fault_at, before_fill) in [(10, 0), (10, 20), (10, 60), (30, 0)] {
+        check(100, async |it| {
+            it.append_elsewhere(page_size()).await;
+            it.kernel.stat(PROMPT).await;
+            let writer = it.kernel.open(true).await;
+            let late = Stalls { before_request: 20, ..PROMPT };
+            let write = it.kernel.overwrite(writer, last, &[7, 7], late);
+            let store = it.kernel.store(1, 9, Stalls { before_fill, ..PROMPT });
+            let load = it.kernel.load(last + 2, Stalls { before_fill: 40, ..PROMPT });
+            join!(after(fault_at, store), after(15, load), write).0.unwrap();
+            assert_eq!(it.kernel.load(last, PROMPT).await, Some(7), "{fault_at}, {before_fill}");
+            let contents = it.contents().await;
+            assert_eq!((contents[1], contents[last as usize]), (9, 7), "{fault_at}, {before_fill}");
+        })
+        .await;
+    }
+}
+
 /// No two calls overlap, so the file must equal a local one.
 #[virtual_time]
 #[test]

@@ -35,6 +35,20 @@ impl Model {
         self.raise_size(range.end());
     }
 
+    /// A direct write within the size.
+    pub(in super::super) async fn overwrite(
+        &self,
+        handle: u64,
+        at: u64,
+        bytes: &[u8],
+        stalls: Stalls,
+    ) {
+        self.drop_pages(FileRange::at(at, bytes.len() as u64)).await;
+        pause(stalls.before_request).await;
+        let options = WriteOptions::default();
+        self.mount.write(self.ino, handle, at, bytes.to_vec().into(), options).await.unwrap();
+    }
+
     /// A buffered write within one folio. It keeps a folio locked that is not up to date.
     pub(in super::super) async fn write(&self, offset: u64, bytes: &[u8], stalls: Stalls) {
         let _lock = self.lock_inode().await;
