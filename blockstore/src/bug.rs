@@ -335,7 +335,3 @@ world::seeded_bugs! {
         ),
     }
 }
-
-#[doc(hidden)]
-#[allow(deprecated, reason = "keeps the released path")]
-pub use crate::compat::bug::*;

@@ -75,9 +75,6 @@ use queue::{CommitRequest, Queue, Waiter};
 use read::Read;
 use slots::Slots;
 
-#[doc(hidden)]
-pub use crate::compat::engine::*;
-
 /// How long checkpoints yield after one has met a sync of a journal replica.
 const CONTENTION_PERIOD: Duration = Duration::from_secs(1);
 

@@ -20,7 +20,6 @@ pub mod bug;
 mod chain;
 pub mod changes;
 pub mod client;
-mod compat;
 mod credit;
 mod disk;
 pub mod engine;
@@ -61,8 +60,6 @@ pub mod usage;
 mod version;
 pub mod volume_usage;
 
-#[doc(hidden)]
-pub use compat::root::*;
 pub use disk::{
     BLOCK, CHUNK, Durability, Fence, Offset, PAGE, SECTOR, Space, SpaceRequest, Traffic,
     VirtualDisk,

@@ -36,6 +36,3 @@ pub use crate::protocol::{
     rollback::RolledBackServer,
     settings::{Maintenance, Rates, ReweightedServer, Reweighting, Setting},
 };
-
-#[doc(hidden)]
-pub use crate::compat::map::*;

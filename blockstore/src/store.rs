@@ -26,9 +26,6 @@ pub(crate) mod space;
 
 pub use crate::ids::hashes::{DigestLevel, HashRange};
 
-#[doc(hidden)]
-pub use crate::compat::store::*;
-
 /// An empty file in a server's directory. It exists from the loss of files or commits until a scrub has
 /// checked every block.
 pub(crate) const SCRUB_REQUIRED: &str = "scrub.required";

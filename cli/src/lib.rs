@@ -10,7 +10,6 @@
 mod args;
 mod cells;
 mod command;
-mod compat;
 mod dev_cluster;
 mod fail_stop;
 mod file_json;
@@ -34,8 +33,6 @@ use world::World;
 
 use crate::args::{Arguments, Command, Invocation, Mr};
 
-#[doc(hidden)]
-pub use compat::*;
 pub use job_main::main;
 pub use mapreduce::{self, JobRegistry};
 

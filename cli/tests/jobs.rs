@@ -2,19 +2,6 @@
 #![expect(clippy::disallowed_methods, reason = "the tests inspect real files")]
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-/// Unchanged copies of the example jobs of the first release. Compiling them checks that existing
-/// job binaries still build. Never edit or reformat these files.
-#[allow(deprecated, dead_code, reason = "released code, which is only compiled")]
-#[path = "released/examples"]
-mod released_examples {
-    #[rustfmt::skip]
-    mod endless;
-    #[rustfmt::skip]
-    mod scan;
-    #[rustfmt::skip]
-    mod visits;
-}
-
 #[path = "support/examples.rs"]
 mod examples;
 #[path = "jobs/first_job.rs"]

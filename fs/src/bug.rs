@@ -323,18 +323,3 @@ world::seeded_bugs! {
         ),
     }
 }
-
-impl Bug {
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `description`")]
-    #[must_use]
-    pub const fn what(self) -> &'static str {
-        self.description()
-    }
-}
-
-#[doc(hidden)]
-#[deprecated(note = "use `Bug::choose`")]
-pub fn seed(bug: Option<Bug>) {
-    Bug::choose(bug);
-}

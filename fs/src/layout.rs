@@ -13,7 +13,6 @@
 
 pub mod bitmap;
 pub mod bytes;
-mod compat;
 pub mod dirpage;
 pub mod features;
 pub mod geometry;
@@ -34,8 +33,6 @@ pub(crate) mod truncation_list;
 pub mod version;
 pub(crate) mod write_intents;
 pub mod xattrs;
-#[doc(hidden)]
-pub use compat::logheader;
 
 /// On-disk bytes failed validation. The string names the structure and the problem.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]

@@ -100,7 +100,6 @@ pub mod bug;
 mod cache;
 pub mod clients;
 mod coherence;
-mod compat;
 mod config;
 mod context;
 pub mod control;
@@ -167,7 +166,3 @@ pub use types::{
     Allocate, Attributes, Caller, DirEntry, Entry, EntryChange, InodeFlags, InodeNo, Kind, Lookup,
     Node, RenameMode, SetAttributes, SetTime, Statfs, Statx, XattrMode,
 };
-
-#[doc(hidden)]
-#[allow(deprecated, reason = "re-exports the deprecated aliases")]
-pub use compat::*;

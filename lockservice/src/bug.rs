@@ -188,12 +188,3 @@ world::seeded_bugs! {
         ),
     }
 }
-
-impl Bug {
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `description`")]
-    #[must_use]
-    pub const fn what(self) -> &'static str {
-        self.description()
-    }
-}

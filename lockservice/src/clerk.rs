@@ -65,9 +65,6 @@ use machine::{Machine, PinId};
 
 pub use transfer::Predecessor;
 
-#[doc(hidden)]
-pub use crate::compat::clerk::*;
-
 /// A clerk's identity and timeout.
 #[derive(Clone, Debug)]
 pub struct Config {

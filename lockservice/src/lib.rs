@@ -18,7 +18,6 @@
 
 pub mod bug;
 pub mod clerk;
-mod compat;
 #[doc(hidden)]
 pub mod fuzz;
 mod protocol;
@@ -31,8 +30,6 @@ pub use clerk::{
     Clerk,
     api::{Holder, Locks, Pin, RecoverError, Recoverer},
 };
-#[doc(hidden)]
-pub use compat::*;
 pub use protocol::{
     access::{VolumeNames, rules},
     advisory,

@@ -32,6 +32,3 @@ pub use crate::protocol::{
     remote::registry::adapter,
     store::{Store, WatchBatches},
 };
-
-#[doc(hidden)]
-pub use crate::compat::registry::*;

@@ -65,9 +65,6 @@ use pieces::Pieces;
 use queue::Queue;
 use slots::Slots;
 
-#[doc(hidden)]
-pub use crate::compat::table::*;
-
 /// The locks and waiters of one shard. The home shard also stores the authoritative sessions, the
 /// registry and the group assignment.
 #[derive(Default)]

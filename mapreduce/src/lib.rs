@@ -23,7 +23,6 @@ mod api;
 mod assembly;
 pub mod bug;
 mod builtin;
-mod compat;
 mod coordinator;
 mod data;
 mod error;
@@ -104,7 +103,3 @@ pub use worker::{
     rules::rules,
     server::{Server, server},
 };
-
-#[doc(hidden)]
-#[allow(deprecated, reason = "re-exports the deprecated aliases")]
-pub use compat::*;

@@ -52,7 +52,6 @@ mod checkpoint;
 mod checkpoint_receiver;
 mod checkpoint_sender;
 pub mod codec;
-mod compat;
 mod config;
 mod configuration;
 mod effect;

@@ -29,7 +29,6 @@
 
 pub mod bug;
 mod client;
-mod compat;
 mod config;
 mod error;
 #[doc(hidden)]
@@ -59,6 +58,3 @@ pub use net::transport::{AdminCommand, Inbox, Transport};
 pub use raft::{Index, Message, ReadMode, Term};
 pub use session::{CallNumber, Caller, ClientId};
 pub use status::{Follower, Role, Status};
-
-#[doc(hidden)]
-pub use compat::*;

@@ -17,7 +17,6 @@ mod accept;
 pub mod auth;
 pub mod bulk;
 mod channel;
-mod compat;
 mod connector;
 mod error;
 #[doc(hidden)]
@@ -42,6 +41,3 @@ pub use identity::{ClusterId, ClusterIdError, Identity, NodeId, Role};
 pub use routes::{ServiceError, peer, principal};
 pub use server::{Server, ServerHandle, check_exposure, listen};
 pub use version::{VERSIONS, Version, Versions};
-
-#[doc(hidden)]
-pub use compat::*;

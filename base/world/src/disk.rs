@@ -10,10 +10,6 @@ use std::{
 
 use crate::process::UserIds;
 
-#[doc(hidden)]
-#[allow(deprecated, reason = "aliases of old names")]
-pub use crate::compat::{Look, What};
-
 /// The access mode and creation behaviour of [`Disk::open`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpenMode {
@@ -232,9 +228,8 @@ pub trait Disk: Send + Sync {
     ///
     /// # Errors
     /// Any I/O error, or `Unsupported` on a simulated disk.
-    #[expect(deprecated, reason = "an implementation may override the old name")]
-    fn stat(&self, path: &Path) -> io::Result<Metadata> {
-        self.look(path)
+    fn stat(&self, _path: &Path) -> io::Result<Metadata> {
+        Err(io::ErrorKind::Unsupported.into())
     }
     /// Creates `link` as a symbolic link to `target`.
     ///
@@ -359,11 +354,5 @@ pub trait Disk: Send + Sync {
         let temp_path = path.with_added_extension("new");
         let file = self.open(&temp_path, OpenMode::Create)?;
         replace_by_rename(self, (&*file, &temp_path), path, bytes)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `stat`")]
-    fn look(&self, _path: &Path) -> io::Result<Metadata> {
-        Err(io::ErrorKind::Unsupported.into())
     }
 }

@@ -23,7 +23,6 @@ pub mod watch;
 
 mod backoff;
 mod budget;
-mod compat;
 mod procfs;
 mod real;
 mod result_channel;
@@ -50,9 +49,6 @@ pub use real::{
 pub use rng::Rng;
 pub use task::{Task, Tasks};
 pub use until::Until;
-
-#[doc(hidden)]
-pub use compat::*;
 
 /// The handles through which a daemon uses the operating system. Cheap to clone.
 #[derive(Clone)]

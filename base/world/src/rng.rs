@@ -15,20 +15,7 @@ pub trait Rng: Send + Sync {
     }
 
     /// Returns the delay to inject at the fault point `point`. Only a simulation injects delays.
-    #[expect(deprecated, reason = "an implementation may override the old name")]
-    fn fault_delay(&self, point: &'static str) -> Option<Duration> {
-        self.hold_up(point)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `next_u64`")]
-    fn roll(&self) -> u64 {
-        self.next_u64()
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `fault_delay`")]
-    fn hold_up(&self, _point: &'static str) -> Option<Duration> {
+    fn fault_delay(&self, _point: &'static str) -> Option<Duration> {
         None
     }
 }

@@ -6,9 +6,6 @@ use futures_util::future::BoxFuture;
 
 use crate::process::{Command, Process, Spawn};
 
-#[doc(hidden)]
-pub use crate::compat::task_aliases::*;
-
 /// A handle to a running task. Dropping the handle detaches the task; [`Task::abort`] cancels it.
 pub struct Task {
     abort: Box<dyn Fn() + Send + Sync>,
@@ -48,16 +45,16 @@ pub trait Tasks: Send + Sync {
     /// The future completes, with the signal's name, only on a crash. The crashed thread is then
     /// parked forever, and the process should exit soon because its memory may be corrupt. If the
     /// future is dropped, the work continues at the lowest priority.
-    #[expect(deprecated, reason = "an implementation may override the old name")]
     fn run_user_code(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, &'static str> {
-        self.foreign(work)
+        self.blocking(work);
+        Box::pin(std::future::pending())
     }
     /// Runs the future from `work` on a dedicated thread and scheduler, so that busy tasks
     /// elsewhere cannot delay it. `work` gets that scheduler's `Tasks`. In a simulation, or if no
     /// file descriptor is left, the future runs as an ordinary task and `work` gets `None`.
-    #[expect(deprecated, reason = "an implementation may override the old name")]
     fn spawn_dedicated(&self, name: &'static str, work: DedicatedWork) {
-        self.apart(name, work);
+        // Dropping the handle does not abort the task.
+        let _ = self.spawn(name, work(None));
     }
     /// Starts a thread for long-running blocking work, such as a log writer.
     fn thread(&self, name: &'static str, work: Box<dyn FnOnce() + Send>);
@@ -91,28 +88,7 @@ pub trait Tasks: Send + Sync {
     ///
     /// # Errors
     /// If the process list cannot be read.
-    #[expect(deprecated, reason = "an implementation may override the old name")]
-    fn kill_orphans(&self, dir: &Path, variable: &str) -> io::Result<()> {
-        self.end_left(dir, variable)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `run_user_code`")]
-    fn foreign(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, &'static str> {
-        self.blocking(work);
-        Box::pin(std::future::pending())
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `spawn_dedicated`")]
-    fn apart(&self, name: &'static str, work: DedicatedWork) {
-        // Dropping the handle does not abort the task.
-        let _ = self.spawn(name, work(None));
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `kill_orphans`")]
-    fn end_left(&self, _dir: &Path, _variable: &str) -> io::Result<()> {
+    fn kill_orphans(&self, _dir: &Path, _variable: &str) -> io::Result<()> {
         Ok(())
     }
 }

@@ -10,7 +10,7 @@ use std::sync::{
 };
 
 use futures_util::{Stream, StreamExt as _};
-use parking_lot_released::{RwLock, RwLockReadGuard};
+use parking_lot::{RwLock, RwLockReadGuard};
 use tokio::sync::Notify;
 
 /// The current value. It blocks senders until it is dropped.

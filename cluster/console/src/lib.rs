@@ -3,7 +3,6 @@
 #![expect(clippy::disallowed_methods, reason = "the log uses the real clock and real files")]
 
 pub mod args;
-mod compat;
 pub mod exit;
 mod logging;
 pub mod output;

@@ -27,7 +27,6 @@ use self::{
     journal::Prioritized,
     rate_limit::RateLimited,
 };
-use crate::compat;
 
 const FORMAT_ENV: &str = "PLUMERIA_LOG_FORMAT";
 const MAX_SIZE_ENV: &str = "PLUMERIA_LOG_MAX_SIZE";
@@ -37,8 +36,7 @@ const DEFAULT_MAX_BYTES: u64 = 16 << 20;
 /// If `owns_file`, this program has chosen the log file, and not the user.
 pub(crate) fn init(is_daemon: bool, owns_file: bool) -> Outcome {
     let default = if is_daemon { "info,fuser=off" } else { "warn,fuser=off" };
-    let directives =
-        std::env::var("PLUMERIA_LOG").map(|text| compat::with_moved_log_targets(&text));
+    let directives = std::env::var("PLUMERIA_LOG");
     // `s3s` logs every refused request as an error, and signatures at the debug level. A later
     // directive replaces an earlier one for the same module.
     let parse = |text: &str| EnvFilter::try_new(format!("s3s=off,{text}")).ok();

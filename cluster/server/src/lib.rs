@@ -15,7 +15,6 @@
 pub mod admin;
 #[doc(hidden)]
 mod check;
-mod compat;
 pub mod dev;
 pub mod doctor;
 pub mod drain;
@@ -27,10 +26,6 @@ pub mod recover;
 pub mod repair;
 pub mod role;
 pub mod shell;
-
-#[doc(hidden)]
-#[allow(deprecated, reason = "re-exports the deprecated aliases")]
-pub use compat::{backups, gateway, mounts, process, session};
 
 /// Items for Plumeria's own crates. They are no part of the API.
 #[doc(hidden)]

@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// Storage in memory that never fails.
-pub type MemoryStorage = parking_lot_released::Mutex<BTreeMap<String, Bytes>>;
+pub type MemoryStorage = parking_lot::Mutex<BTreeMap<String, Bytes>>;
 
 /// Opens the repository on `backend` with a fixed key. Needs no `config`, and sends no request.
 pub fn open(world: &World, backend: Arc<dyn Backend>, timeout: Duration) -> Repository {

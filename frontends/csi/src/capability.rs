@@ -1,8 +1,8 @@
 //! Checks how a request wants to access a claim.
 
 use crate::{
-    internal::proto::{Mode, VolumeCapability},
     mount_options::MountOptions,
+    proto::{Mode, VolumeCapability},
 };
 
 /// A supported way to access a claim.

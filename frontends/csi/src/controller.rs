@@ -28,14 +28,14 @@ use crate::{
     grpc::{Route, Server},
     handle::{Handle, require},
     identity::{Driver, service_capabilities},
-    internal::proto::{
+    pending::{Pending, still_running},
+    proto::identity_server::IdentityServer,
+    proto::{
         Confirmed, CreateVolumeRequest, CreateVolumeResponse, DeleteVolumeRequest, Empty,
         ExpandVolumeRequest, ExpandVolumeResponse, ServiceCapabilities, ValidateRequest,
         ValidateResponse, Volume, VolumeCapability,
         controller_server::{Controller, ControllerServer},
     },
-    pending::{Pending, still_running},
-    proto::identity_server::IdentityServer,
 };
 
 const CREATE_DELETE_VOLUME: i32 = 1;

@@ -7,11 +7,11 @@ use client::failure::Outcome;
 use tonic::{Request, Response, Status};
 
 use crate::{
-    internal::proto::{self, ServiceCapabilities, ServiceCapability},
     proto::{
         CapabilityType, Empty, PluginCapabilities, PluginCapability, PluginInfo,
         identity_server::Identity,
     },
+    proto::{ServiceCapabilities, ServiceCapability},
 };
 
 /// The name under which Kubernetes knows the driver by default.
@@ -60,7 +60,7 @@ pub fn check_driver_name(name: &str) -> Result<(), String> {
 /// The reply that lists the capabilities with these numbers.
 pub(crate) fn service_capabilities(numbers: &[i32]) -> Response<ServiceCapabilities> {
     let capability =
-        |number: &i32| ServiceCapability { rpc: Some(proto::CapabilityType { r#type: *number }) };
+        |number: &i32| ServiceCapability { rpc: Some(CapabilityType { r#type: *number }) };
     Response::new(ServiceCapabilities { capabilities: numbers.iter().map(capability).collect() })
 }
 

@@ -12,8 +12,6 @@ pub mod fuzz;
 mod grpc;
 mod handle;
 mod identity;
-#[doc(hidden)]
-pub mod internal;
 mod marker;
 mod mount_options;
 pub mod node;

@@ -42,13 +42,13 @@ use crate::{
     grpc::{Route, Server},
     handle::{Handle, require},
     identity::{Driver, service_capabilities},
-    internal::proto::{
+    pending::Pending,
+    proto::identity_server::IdentityServer,
+    proto::{
         Empty, NodeInfo, PublishRequest, ServiceCapabilities, StatsRequest, StatsResponse,
         UnpublishRequest,
         node_server::{Node, NodeServer},
     },
-    pending::Pending,
-    proto::identity_server::IdentityServer,
 };
 
 const GET_VOLUME_STATS: i32 = 2;

@@ -1,4 +1,4 @@
-//! The gRPC messages and services generated from `proto/`, with the fields of release 0.3.0.
+//! The gRPC messages and services generated from `proto/`.
 #![allow(
     missing_docs,
     unused_qualifications,

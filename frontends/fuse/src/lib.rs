@@ -10,7 +10,6 @@
 mod adapter;
 mod attach;
 mod beneath;
-mod compat;
 mod convert;
 mod current_call;
 mod descriptor;
@@ -54,8 +53,6 @@ pub mod watchdog;
 mod write_backlog;
 
 pub use attach::remount;
-#[doc(hidden)]
-pub use compat::*;
 pub use descriptor::Descriptor;
 pub use error::Error;
 pub use filesystem::FileSystem;

@@ -20,8 +20,6 @@ use rustix::{
     time::{ClockId, clock_gettime},
 };
 
-#[doc(hidden)]
-pub use crate::compat::watchdog::*;
 use crate::{Error, fusectl::open_abort_file};
 
 /// A heartbeat is a deadline in nanoseconds of [`clock`], little-endian. Pipe writes of this size

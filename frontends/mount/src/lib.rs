@@ -10,7 +10,6 @@
 
 mod advisory_locks;
 mod bug;
-mod compat;
 mod convert;
 mod descriptors;
 mod dirty_pages;
@@ -36,8 +35,6 @@ mod subdir;
 mod teardown;
 mod tool_requests;
 
-#[doc(hidden)]
-pub use compat::*;
 pub use error::Error;
 pub use fs::control;
 pub use fuse::{Ended, ExtraOptions, Ino, Options, Restriction, abort, mounted, mounts, unmount};

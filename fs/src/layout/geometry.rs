@@ -23,9 +23,6 @@ use std::{fmt, num::NonZeroU64, ops::Range};
 use blockstore::{Offset, PAGE};
 use lockservice::{Name, Span};
 
-#[doc(hidden)]
-pub use super::compat::geometry::*;
-
 /// Size of an inode block.
 pub const INODE_BYTES: u64 = 512;
 /// Number of inode segments, and also of space segments.

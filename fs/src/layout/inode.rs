@@ -6,8 +6,6 @@ mod block;
 mod flags;
 
 pub use self::{block::InodeBlock, flags::InodeFlags};
-#[doc(hidden)]
-pub use super::compat::inode::*;
 use super::{
     Damaged,
     bytes::{get_i64, get_u32, get_u64, put_i64, put_u32, put_u64},

@@ -3,8 +3,6 @@
 
 use blockstore::PAGE;
 
-#[doc(hidden)]
-pub use super::compat::text::*;
 use super::{
     Damaged,
     bytes::{get_u16, put_u16},

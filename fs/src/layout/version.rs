@@ -4,8 +4,6 @@
 //! therefore never decrease when a block's lock moves to another session, and a new block can be
 //! written without reading the old contents.
 
-#[doc(hidden)]
-pub use super::compat::version::*;
 use super::{
     Damaged,
     bytes::{get_u32, get_u64, put_u32, put_u64},

@@ -28,9 +28,6 @@ use crate::{
 use advisory::PendingRequests;
 use shards::{ReportedState, ShardMap, ShardProgress};
 
-#[doc(hidden)]
-pub use crate::compat::machine::*;
-
 /// Identifies a pin.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct PinId(pub u64);

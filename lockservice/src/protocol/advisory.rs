@@ -9,9 +9,6 @@ pub use file_locks::FileLocks;
 
 use crate::protocol::name::{Mode, SessionId};
 
-#[doc(hidden)]
-pub use crate::compat::advisory::*;
-
 /// The owner of an advisory lock: a process or an open file description. Unique per session.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct LockOwner(pub u64);

@@ -21,9 +21,6 @@ pub use groups::{
     SessionUpdate, ShardView,
 };
 
-#[doc(hidden)]
-pub use crate::compat::message::*;
-
 /// Identifies a request within a session, so that the reply can be matched to it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Ticket(pub u64);

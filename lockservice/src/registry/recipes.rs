@@ -25,6 +25,3 @@ pub use members::Members;
 pub use mutex::Mutex;
 pub use queue::QueueEntry;
 pub use read_write::ReadWriteLock;
-
-#[doc(hidden)]
-pub use crate::compat::recipes::*;

@@ -16,9 +16,6 @@ use crate::{
     table::Table,
 };
 
-#[doc(hidden)]
-pub use crate::compat::engine::*;
-
 /// A replicated table.
 #[async_trait]
 pub trait Engine: Send + Sync + 'static {

@@ -74,8 +74,6 @@ MOUNTED = cluster("acl attr curl e2fsprogs git libnbd-bin openssl qemu-utils rsy
 STEPS = {
     "lint": Needs((git, python_3_11, node_26), "shellcheck python3-venv", LINTERS),
     "tidy": Needs((git,)),
-    "api": Needs((python_3_11,)),
-    "docs": Needs((python_3_11,)),
     "deny": Needs((), "", DENY),
     "manifests": Needs((), "python3-venv", HELM),
     "mounted": MOUNTED,

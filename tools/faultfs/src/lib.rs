@@ -13,7 +13,6 @@
 //! Tests send each [`Command`] through the file [`CONTROL`] in the root of the mount.
 
 mod adapter;
-mod compat;
 mod control;
 mod disk;
 mod names;

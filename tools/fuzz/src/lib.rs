@@ -1,4 +1,4 @@
-//! Lists the decoders of bytes from the network or a disk. `scripts/fuzz` runs each under libFuzzer.
+//! Lists the decoders of bytes from the network or a disk. `scripts/testing/fuzz` runs each under libFuzzer.
 
 use world::fuzz::Decoder;
 

@@ -14,13 +14,10 @@
 //! Each module imports only from `runtime` and `linearizability`. The library prints nothing; the
 //! `plumeria-sim` binary does.
 
-mod compat;
 pub mod linearizability;
 pub mod runtime;
 pub mod targets;
 
-#[doc(hidden)]
-pub use compat::*;
 pub use faultfs;
 pub use runtime::{
     error::Error,

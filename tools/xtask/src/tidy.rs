@@ -90,10 +90,7 @@ fn check_source(file: &Path, text: &str, findings: &mut Vec<String>) {
         if line.trim_end() != line {
             findings.push(format!("{name}:{number}: trailing whitespace"));
         }
-        // Compatibility aliases mirror whole modules under their released paths.
-        let is_alias = file.iter().any(|part| part == "compat.rs" || part == "compat")
-            || line.contains("compat::");
-        if !is_alias && line.trim_start().starts_with("pub use") && line.contains("::*") {
+        if line.trim_start().starts_with("pub use") && line.contains("::*") {
             findings.push(format!(
                 "{name}:{number}: list the re-exported items instead of using a glob"
             ));

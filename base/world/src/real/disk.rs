@@ -187,11 +187,6 @@ impl Disk for RealDisk {
         self.create_dirs(path, || private::create_dir(path, entries))
     }
 
-    // Deprecated alias.
-    fn look(&self, path: &Path) -> io::Result<Metadata> {
-        self.stat(path)
-    }
-
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         read_whole(self, path)
     }

@@ -108,17 +108,4 @@ impl Tasks for RealTasks {
     fn kill_orphans(&self, dir: &Path, variable: &str) -> io::Result<()> {
         super::process::kill_orphans(dir, variable)
     }
-
-    // Deprecated aliases.
-    fn foreign(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, &'static str> {
-        self.run_user_code(work)
-    }
-
-    fn apart(&self, name: &'static str, work: DedicatedWork) {
-        self.spawn_dedicated(name, work);
-    }
-
-    fn end_left(&self, dir: &Path, variable: &str) -> io::Result<()> {
-        self.kill_orphans(dir, variable)
-    }
 }

@@ -1,6 +1,6 @@
 //! The life of provisioned and static claims.
 
-use csi::internal::proto::{Mode, PublishRequest};
+use csi::proto::{Mode, PublishRequest};
 use tonic::Code;
 
 use super::driver::{Driver, MIB, assert_fails, capability};

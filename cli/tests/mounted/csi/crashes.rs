@@ -2,7 +2,7 @@
 
 use std::{fs::File, io::Write as _};
 
-use csi::internal::proto::DeleteVolumeRequest;
+use csi::proto::DeleteVolumeRequest;
 use tonic::Code;
 
 use super::driver::{Driver, MIB, assert_fails};

@@ -2,7 +2,7 @@
 
 use std::{fs, path::PathBuf};
 
-use csi::internal::proto::{
+use csi::proto::{
     AccessMode, CapacityRange, CreateVolumeRequest, DeleteVolumeRequest, ExpandVolumeRequest, Mode,
     MountVolume, PublishRequest, StatsRequest, StatsResponse, UnpublishRequest, Volume,
     VolumeCapability, VolumeCondition, controller_client::ControllerClient,

@@ -1,6 +1,6 @@
 //! Claims beside each other, and what an operator sees of them.
 
-use csi::internal::proto::{CreateVolumeRequest, Mode, PublishRequest};
+use csi::proto::{CreateVolumeRequest, Mode, PublishRequest};
 use tonic::Code;
 
 use super::driver::{Driver, MIB, assert_fails, capability};

@@ -2,7 +2,7 @@
 
 use tonic::Status;
 
-use crate::internal::proto::CapacityRange;
+use crate::proto::CapacityRange;
 
 /// Bounds in bytes, of which the first is at most the second.
 #[derive(Clone, Copy)]

@@ -9,7 +9,7 @@ use tonic::Status;
 use super::{bind::MountTable, conditions::find_problem, daemon::Health, mounts::Mounts};
 use crate::{
     handle::Handle,
-    internal::proto::{StatsResponse, Unit, VolumeCondition, VolumeUsage},
+    proto::{StatsResponse, Unit, VolumeCondition, VolumeUsage},
 };
 
 /// `now` is in seconds since 1970.

@@ -1,11 +1,11 @@
-//! Compares job output with other Hadoop Streaming implementations, which `scripts/job-oracles`
+//! Compares job output with other Hadoop Streaming implementations, which `scripts/testing/job-oracles`
 //! installs. Outside CI, a test is skipped if its oracle is missing.
 
 use std::process::Command;
 
 use super::harness::{Sandbox, sorted};
 
-/// An oracle installed by `scripts/job-oracles`, or `None` if the test must be skipped.
+/// An oracle installed by `scripts/testing/job-oracles`, or `None` if the test must be skipped.
 #[expect(clippy::print_stderr, reason = "a skipped comparison must be visible")]
 fn oracle(name: &str) -> Option<Command> {
     let here = std::env::current_exe().unwrap();
@@ -14,7 +14,7 @@ fn oracle(name: &str) -> Option<Command> {
     if let Some(program) = places.find(|program| program.exists()) {
         return Some(Command::new(program));
     }
-    let missing = format!("{name} is missing; install it with scripts/job-oracles");
+    let missing = format!("{name} is missing; install it with scripts/testing/job-oracles");
     assert!(std::env::var_os("CI").is_none(), "{missing}");
     eprintln!("skipped: {missing}");
     None

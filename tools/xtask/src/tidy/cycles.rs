@@ -1,8 +1,7 @@
 //! Finds import cycles between sibling modules, at every level of a crate.
 //!
 //! A module depends on a sibling if it or one of its submodules has a `crate::` or `super::` path
-//! into the sibling, directly or through a re-export in their parent. Test code and `compat`
-//! modules are ignored.
+//! into the sibling, directly or through a re-export in their parent. Test code is ignored.
 //!
 //! In a crate with a top-level `state` module, each `x::state` counts as `state::x`. A folder can
 //! then hold both its part of the state and the logic that locks the whole state, and a part that
@@ -218,9 +217,6 @@ impl Walker<'_> {
         parent: &[String],
         folder: &Path,
     ) -> Result<()> {
-        if name == "compat" {
-            return Ok(());
-        }
         let module = [parent, &[name.to_owned()]].concat();
         let folder = folder.join(name);
         if let TokenTree::Group(group) = body {
@@ -280,7 +276,7 @@ mod tests {
     /// Checks a crate with the modules `a`, which imports `b`, and `b`, given by `files`.
     fn findings(files: &[(&str, &str)]) -> Vec<String> {
         let common = [
-            ("lib.rs", "mod a; mod b; mod c; mod compat; pub use a::{inner::Old as Exported};"),
+            ("lib.rs", "mod a; mod b; mod c; pub use a::{inner::Old as Exported};"),
             ("a.rs", "use crate::b::B;"),
         ];
         let source =
@@ -338,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn tests_comments_and_compat_are_ignored() {
+    fn tests_and_comments_are_ignored() {
         for text in [
             "use crate::b::Own;",
             "mod a; mod inner { use super::a::A; }",
@@ -346,10 +342,9 @@ mod tests {
             "#[cfg(test)] mod tests { use crate::a::A; }",
             "#[cfg(test)] mod tests;",
             "#[cfg(test)] fn f<X, Y>(x: X) { crate::a::g() }",
-            "pub use crate::compat::b::*;",
         ] {
             let import = "use crate::a::A;";
-            let files = [("b.rs", text), ("b/tests.rs", import), ("compat.rs", import)];
+            let files = [("b.rs", text), ("b/tests.rs", import)];
             assert_eq!(findings(&files), [""; 0], "{text}");
         }
     }

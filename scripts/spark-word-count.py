@@ -1,1 +1,0 @@
-scenarios/spark-word-count.py
