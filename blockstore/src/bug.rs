@@ -161,8 +161,6 @@ world::seeded_bugs! {
              misses the newest one",
             Test("light_commits_survive_two_crashes")
         ),
-    }
-    internal {
         UnboundedWindow(
             "unbounded-window",
             "a client sends all its requests at once, however slow its link is",

@@ -22,7 +22,7 @@ pub(crate) use dedup::DedupStatus;
 use dedup::DedupTable;
 
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     disk::{BLOCK, Fence},
     ids::{BlockId, BlockVersion, ChainVersion, Incarnation, Order, ServerId, Volume},
     protocol::{
@@ -271,7 +271,7 @@ impl Machine {
 
     /// Checks that this member has chain version `chain`, in any phase but `Out`.
     pub(crate) fn check_version(&self, chain: ChainVersion) -> Result<(), Refusal> {
-        let other = chain != self.version() && !bug::is_enabled(Bug::IgnoreVersion);
+        let other = chain != self.version() && !Bug::IgnoreVersion.is_enabled();
         if self.chain.is_none() || other || self.phase == Phase::Out {
             return Err(Refusal::Stale(self.version()));
         }
@@ -525,7 +525,7 @@ impl Machine {
     /// flight as a serving head. The caller must already refuse new ones.
     pub(crate) fn can_confirm_fence(&mut self, session: Fence) -> bool {
         // Nothing is read during a resync, and its result is final.
-        if self.phase != Phase::Serving || !self.is_head() || bug::is_enabled(Bug::ConfirmAtOnce) {
+        if self.phase != Phase::Serving || !self.is_head() || Bug::ConfirmAtOnce.is_enabled() {
             return true;
         }
         let of_session = |ticket: &Ticket| ticket.writer.session == session;

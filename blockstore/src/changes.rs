@@ -10,7 +10,6 @@ use crate::{
 
 /// The unit in which differences are listed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Granularity {
     /// Whole blocks that were written or discarded. The servers read no data.
     Block,
@@ -20,7 +19,6 @@ pub enum Granularity {
 
 /// Consecutive pages that may differ.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct ChangedRange {
     /// The offset of the first byte in the volume.
     pub offset: u64,
@@ -46,7 +44,6 @@ impl ChangedRange {
 
 /// The differences within one chunk.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct ChangedChunk {
     /// The chunk's offset divided by [`crate::CHUNK`].
     pub number: u64,
@@ -74,7 +71,6 @@ impl ChangedChunk {
 
 /// The two views to compare. They must have the same base volume.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct Comparison {
     /// The handle of the first view. `None` stands for a volume of zeros.
     pub from: Option<Volume>,
@@ -97,7 +93,6 @@ impl Comparison {
 
 /// Asks any member of a chain for the differences in the next chunks of its group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct ListChanges {
     pub(crate) group: Group,
     pub(crate) chain: ChainVersion,
@@ -108,7 +103,6 @@ pub struct ListChanges {
 
 /// The reply to [`ListChanges`].
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct ChangePage {
     /// The chunks that differ.
     pub(crate) chunks: Vec<ChangedChunk>,
@@ -118,7 +112,6 @@ pub struct ChangePage {
 
 /// Why the differences cannot be listed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum ListError {
     /// A view was deleted or may not be read, or the servers do not know the request.
     #[error("{0}")]

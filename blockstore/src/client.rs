@@ -36,10 +36,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::future::{Either, join_all, select};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
-use world::{
-    Address, Task, Time, World,
-    internal::{Backoff, background},
-};
+use world::{Address, Backoff, Task, Time, World, background};
 
 pub use self::changes::ChangeList;
 use self::{
@@ -179,7 +176,7 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::Unreachable`] if no coordinator answered before the configured deadline.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn open(
         world: &World,
         map: MapClient,

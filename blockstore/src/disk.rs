@@ -193,9 +193,8 @@ pub trait VirtualDisk: Send + Sync {
         Ok(false)
     }
 
-    /// No part of the API. The blocks in the chunk of `at` that are known to have data that no snapshot
+    /// The blocks in the chunk of `at` that are known to have data that no snapshot
     /// or clone keeps, so that changing them takes no space.
-    #[doc(hidden)]
     async fn own_blocks_near(&self, _at: Offset) -> Vec<Offset> {
         Vec::new()
     }
@@ -210,8 +209,7 @@ pub trait VirtualDisk: Send + Sync {
         BTreeSet::new()
     }
 
-    /// No part of the API. A disk that wraps another one forwards this call.
-    #[doc(hidden)]
+    /// A disk that wraps another one forwards this call.
     fn flow(&self, _direction: Direction) -> Option<Flow> {
         None
     }

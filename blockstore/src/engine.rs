@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 use world::{Time, World, disk::Sharers, watch};
 
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     disk::Space,
     ids::{BlockId, BlockVersion, Volume},
     protocol::message::{BlockContent, Change},
@@ -156,7 +156,7 @@ struct HeavyChanges {
 
 impl HeavyChanges {
     fn overlaps(&self, scope: &[HashRange]) -> bool {
-        !bug::is_enabled(Bug::JournalOvertakes)
+        !Bug::JournalOvertakes.is_enabled()
             && scope.iter().any(|asked| self.scope.iter().any(|own| own.overlaps(*asked)))
     }
 }
@@ -208,8 +208,7 @@ impl Engine {
         }
     }
 
-    /// Where the index and the journals are, if not in the data directory. No part of the API.
-    #[doc(hidden)]
+    /// Where the index and the journals are, if not in the data directory.
     #[must_use]
     pub fn fast_half(&self) -> Option<&Path> {
         self.core.dir.fast_half()

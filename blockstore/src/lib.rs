@@ -25,11 +25,8 @@ mod disk;
 pub mod engine;
 mod error;
 mod flow;
-#[doc(hidden)]
 pub mod fuzz;
 pub mod ids;
-#[doc(hidden)]
-pub mod internal;
 pub mod map;
 #[allow(
     missing_docs,
@@ -60,8 +57,22 @@ pub mod usage;
 mod version;
 pub mod volume_usage;
 
+pub use credit::Credit;
 pub use disk::{
     BLOCK, CHUNK, Durability, Fence, Offset, PAGE, SECTOR, Space, SpaceRequest, Traffic,
     VirtualDisk,
 };
+pub use engine::ballast::release_ballast_if_full;
+pub use engine::{
+    config::EngineOptions,
+    halves::{MOVED as HALF_ENTRIES, half_in, is_half, missing_half, recorded_half},
+    space::reserve_of,
+};
 pub use error::Error;
+pub use flow::{Direction, Flow};
+pub use map::api::{MapReply, MapRequest};
+pub use protocol::room::{PausedBackfill, Room, RoomOfServer, Shortage, capacity};
+pub use snapshot::undo::{DEFAULT_UNDO_LIMIT, NoUndo, UNDO_LIFETIME_SECONDS};
+pub use store::chunks::wrong_chunk_rows;
+pub use store::lookups::{cache_miss, is_cache_only};
+pub use timing::{DEFAULT_DEADLINE, JOURNAL_ATTEMPT_TIMEOUT, READ_ATTEMPT_TIMEOUT};

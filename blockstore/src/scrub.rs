@@ -19,7 +19,7 @@ use metrics::{Counter, Snapshot, catalog};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
-use world::{Time, World, internal::background};
+use world::{Time, World, background};
 
 pub use self::status::{Command, DamagedBlock, Pass, Status};
 use crate::{
@@ -171,7 +171,7 @@ impl Scrubber {
     }
 
     /// Runs the scheduled and the requested passes, and records damage. Never returns.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn run(self: Arc<Self>) {
         join(self.run_passes(), self.record_damage()).await;
     }

@@ -99,7 +99,7 @@ impl Server {
     ///
     /// # Errors
     /// The map refuses this server. The message gives the remedy.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn start(
         world: &World,
         config: ServerConfig,
@@ -177,7 +177,7 @@ impl Server {
     }
 
     /// For how long the server has been waiting for a small sync of its disk.
-    pub(crate) fn disk_stall(&self) -> Duration {
+    pub fn disk_stall(&self) -> Duration {
         self.core.sync_latency.stall(self.core.context.world.clock.now())
     }
 
@@ -199,7 +199,6 @@ impl Server {
     ///
     /// # Errors
     /// As for [`Store::read`].
-    #[doc(hidden)]
     pub fn read_stored(
         &self,
         volume: Volume,

@@ -79,7 +79,6 @@ pub(crate) struct History {
 
 /// A read-only image of a volume.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct Snapshot {
     /// The revision of the catalog that added the snapshot. Never reused.
     pub id: u32,
@@ -90,8 +89,8 @@ pub struct Snapshot {
     /// Set for an hourly, daily or weekly snapshot; see [`Snapshot::series`].
     pub period: Option<Period>,
     is_quarter_hourly: bool,
-    /// It is a [snapshot for undoing](undo).
-    pub(crate) is_undo: bool,
+    /// Whether it was taken before files were restored, and expires.
+    pub is_undo: bool,
     /// The content is final and durable. An incomplete snapshot must not be read.
     pub is_complete: bool,
     /// The volume number with which a client reads the snapshot.
@@ -138,8 +137,8 @@ impl Catalog {
         self.volumes.get(&volume).map_or(&[], |history| history.by_kind().0)
     }
 
-    /// See [`crate::internal::last_revert`].
-    pub(crate) fn last_revert(&self, volume: Volume) -> Fence {
+    /// The session that has last reverted `volume`, or zero.
+    pub fn last_revert(&self, volume: Volume) -> Fence {
         self.volumes.get(&volume).map_or_else(Fence::default, |history| history.reverted_by)
     }
 

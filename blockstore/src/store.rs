@@ -81,8 +81,7 @@ pub enum StoreError {
 /// A commit in progress.
 pub type CommitFuture = BoxFuture<'static, Result<(), StoreError>>;
 
-/// A read whose attempts may share their work. No part of the API.
-#[doc(hidden)]
+/// A read whose attempts may share their work.
 pub trait PendingRead: Send {
     /// As [`Store::try_read_with`].
     fn attempt(&mut self) -> Option<ReadResult>;
@@ -175,8 +174,7 @@ pub trait Store: Send + Sync {
         self.read(volume, offset, length)
     }
 
-    /// Begins a read that may take several attempts. No part of the API.
-    #[doc(hidden)]
+    /// Begins a read that may take several attempts.
     fn begin_read(
         self: Arc<Self>,
         volume: Volume,
@@ -219,27 +217,22 @@ pub trait Store: Send + Sync {
         Ok(digests.into_iter().collect())
     }
 
-    /// The store's record of its chunks, if it keeps one. No part of the API.
-    #[doc(hidden)]
+    /// The store's record of its chunks, if it keeps one.
     fn chunk_index(&self) -> Option<&dyn chunks::ChunkIndex> {
         None
     }
 
-    /// How many bytes of large changes one commit should have. No part of the API.
-    #[doc(hidden)]
+    /// How many bytes of large changes one commit should have.
     fn batch_bytes(&self) -> u64 {
         1 << 20
     }
 
-    /// The time that a sound hard disk would have needed for all reads and writes so far. No part of the
-    /// API.
-    #[doc(hidden)]
+    /// The time that a sound hard disk would have needed for all reads and writes so far.
     fn disk_work(&self) -> std::time::Duration {
         std::time::Duration::ZERO
     }
 
-    /// Notes that a program waits for a sync of a journal replica on this disk. No part of the API.
-    #[doc(hidden)]
+    /// Notes that a program waits for a sync of a journal replica on this disk.
     fn note_journal_sync(&self) {}
 
     /// The directory for replicas of clients' journals. Without one, the server stores none.

@@ -2,6 +2,6 @@
 //! twice, and turns their seeded bugs off.
 
 fn main() -> std::process::ExitCode {
-    world::internal::disable_test_switches();
+    world::disable_test_switches();
     plumeria_cli::plumeria()
 }

@@ -7,7 +7,7 @@ use serde_json::Value;
 pub(crate) fn set_path(value: &mut Value, key: &str, path: &[u8]) {
     value[key] = String::from_utf8_lossy(path).into();
     if str::from_utf8(path).is_err() {
-        value[format!("{key}_hex")] = world::internal::hex::encode(path).into();
+        value[format!("{key}_hex")] = world::hex::encode(path).into();
     }
 }
 

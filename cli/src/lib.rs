@@ -39,16 +39,6 @@ pub use mapreduce::{self, JobRegistry};
 /// The timeout of a command whose cluster is known to be stopped.
 const STOPPED_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Items for this package's binaries. They are no part of the API.
-#[doc(hidden)]
-pub mod internal {
-    /// Runs the `plumeria` command with one more protocol and format version, so that upgrades can
-    /// be tested before the next release exists.
-    pub fn next_release() -> std::process::ExitCode {
-        crate::run_with_versions(wire::VERSIONS.next())
-    }
-}
-
 /// Runs the `plumeria` command with this process's arguments.
 pub fn plumeria() -> ExitCode {
     run_with_versions(wire::VERSIONS)
@@ -67,7 +57,7 @@ fn run_with_versions(versions: wire::Versions) -> ExitCode {
     }
     let output = Output::new(arguments.global.json);
     if matches!(arguments.command, Command::Mount(_)) {
-        mount::internal::dedicate_process();
+        mount::dedicate_process();
     }
     if matches!(arguments.command, Command::Backup(_)) {
         // Any thread may decode a manifest, and each arena would keep the memory for one.
@@ -205,4 +195,10 @@ async fn dispatch(world: World, arguments: Arguments, output: Output) -> Outcome
         Command::Mr(mr) => command::mr::run(&world, &mr, timeout, output).await,
         Command::Hadoop(it) => command::mr::hadoop::run(&world, &it, timeout, output).await,
     }
+}
+
+/// Runs the `plumeria` command with one more protocol and format version, so that upgrades can
+/// be tested before the next release exists.
+pub fn next_release() -> ExitCode {
+    run_with_versions(wire::VERSIONS.next())
 }

@@ -12,7 +12,7 @@ use std::{
     path::Path,
 };
 
-use runtime::internal::launch::has_helper_name;
+use runtime::launch::has_helper_name;
 
 /// Translates the arguments of a mount helper into those of `plumeria mount`. Returns other command
 /// lines unchanged.

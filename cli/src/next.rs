@@ -2,5 +2,5 @@
 //! version.
 
 fn main() -> std::process::ExitCode {
-    plumeria_cli::internal::next_release()
+    plumeria_cli::next_release()
 }

@@ -112,7 +112,7 @@ impl Connector {
     ///
     /// # Errors
     /// [`Error::Refused`] if a snapshot was deleted; otherwise the step that failed.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn diff_snapshots(
         &self,
         from: &Snapshot,

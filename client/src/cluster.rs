@@ -77,7 +77,7 @@ impl Cluster {
     ///
     /// # Errors
     /// [`Error::Unreachable`] if the lock service refuses the session or has no reachable leader.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn open_session_until(
         &self,
         world: &World,
@@ -129,7 +129,7 @@ impl Cluster {
 ///
 /// # Errors
 /// [`Error::Unreachable`] if the volume map cannot be read.
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn open_volume(
     world: &World,
     map: &MapClient,

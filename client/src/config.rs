@@ -32,7 +32,6 @@ pub use tls::Tls;
 /// A node and its address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct Peer {
     /// The node ID, unique among the nodes of this role.
     pub node: u64,
@@ -51,7 +50,6 @@ impl Peer {
 /// The client configuration file, and the `[client]` table of every server's configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct Client {
     /// The cluster ID, as 32 hexadecimal digits. It must be the same on all nodes.
     #[serde(with = "hex")]
@@ -118,7 +116,6 @@ const MIN_CACHE_MIB: u64 = 16;
 /// The `[cache]` table: the cache size and the write-back delays of a mount or worker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
 pub struct Cache {
     /// The memory limit for clean and dirty data and metadata, in MiB. Values below 16 are raised
     /// to 16. Default: 512.
@@ -141,7 +138,6 @@ pub struct Cache {
 
 /// Where syncs commit a mount's journal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum JournalMode {
     /// Two of three replicas.
     #[default]
@@ -216,7 +212,6 @@ const fn is_one(shards: &u32) -> bool {
 /// The configuration file of `plumeria coordinator`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct Coordinator {
     /// This coordinator's node ID.
     pub node: u64,
@@ -282,7 +277,6 @@ impl Coordinator {
 /// The configuration file of `plumeria block`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct Block {
     /// This block server's node ID: one of the coordinators' `servers`, or one that was added with
     /// `plumeria server add`.
@@ -334,7 +328,6 @@ impl Block {
 /// The table `[scrub]` of a block server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
 pub struct Scrub {
     /// The time from the start of one scrub to that of the next. Zero turns the schedule off.
     #[serde(with = "duration")]
@@ -359,7 +352,6 @@ impl Scrub {
 /// The configuration file of `plumeria worker`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct Worker {
     /// This worker's node ID.
     pub node: u64,

@@ -198,7 +198,7 @@ impl Connector {
         marked.or_failed("cannot open a session").map(|()| (clerk, disk))
     }
 
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub(crate) async fn open_tool_with(
         &self,
         session: clerk::Config,
@@ -216,7 +216,7 @@ impl Connector {
     /// # Errors
     /// [`Error::Refused`] if the volume map is suspended, the volume has lost its superblock, or
     /// this node's certificate does not allow the access; otherwise the step that failed or timed out.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn connect(&self) -> Result<Connection, Error> {
         self.volume.require_file_system()?;
         self.require_access(Access::ReadOnly)?;
@@ -248,7 +248,7 @@ impl Connector {
         if let Some(inodes) = Span::new(first, Name::new(LOCK_INODES + 1, 0, 0)) {
             clerk.release_idle_locks(IDLE_LOCK_TIMEOUT, inodes);
             if self.outage_policy.is_some_and(|policy| !policy.retention.is_zero()) {
-                lockservice::internal::allow_forfeiture(&clerk, inodes);
+                clerk.allow_forfeiture(inodes);
             }
         }
         let hook_task = self.hooks.connected(&clerk, &disk, &fs).await;
@@ -315,7 +315,7 @@ impl Connector {
     }
 
     /// See [`Clerk::open_in_class`] for the recovery class.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     async fn open_session_until(
         &self,
         config: clerk::Config,
@@ -353,7 +353,7 @@ impl Connector {
     }
 
     /// Formats the volume if it is new, and records in the map that it has a file system.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     async fn ensure_formatted(
         &self,
         disk: &Arc<dyn VirtualDisk>,
@@ -402,6 +402,20 @@ impl Connector {
         }
         drop(pin);
         formattable.and(clerk.close().await.or_failed(context))
+    }
+
+    /// Makes its file systems read snapshots through `cache`.
+    #[must_use]
+    pub fn with_snapshot_cache(mut self, cache: Arc<dyn SnapshotCache>) -> Connector {
+        self.snapshot_cache = Some(cache);
+        self
+    }
+
+    /// If `is_on`, makes `.snapshots` name each snapshot `@GMT-YYYY.MM.DD-hh.mm.ss`, by its creation time.
+    #[must_use]
+    pub fn with_previous_versions(mut self, is_on: bool) -> Connector {
+        self.lists_previous_versions = is_on;
+        self
     }
 }
 

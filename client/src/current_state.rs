@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use blockstore::{VirtualDisk, ids::Volume, map::ReplicaReport};
-use world::internal::background::Owned;
+use world::background::Owned;
 
 use crate::{
     connect::Connector,
@@ -26,7 +26,7 @@ impl CurrentState {
     ///
     /// # Errors
     /// If none is published within the connector's timeout.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn open(connector: &Connector) -> Result<Self, Error> {
         connector.volume.require_file_system()?;
         let snapshot = wait_for_snapshot(connector).await?;

@@ -84,7 +84,7 @@ impl Connector {
     /// # Errors
     /// [`Error::Refused`] if the volume has no file system or may not be read; otherwise the step that
     /// failed or timed out.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn follow(&self, max_lag: Duration) -> Result<ReadReplica, Error> {
         self.volume.require_file_system()?;
         let disk = self.open_waiting_reader(self.volume.handle).await?;
@@ -145,7 +145,7 @@ impl ReadReplica {
     }
 
     /// Follows the volume, and never returns. Drop the future only after unmounting.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn run(mut self) {
         let (connector, fs) = (self.source.connector.clone(), Arc::clone(self.fs()));
         // Beside the steps, because one can take longer than a report lasts.

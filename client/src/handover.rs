@@ -169,7 +169,7 @@ impl Connection {
     /// # Errors
     /// If either session has lost its lease. The file system has then failed as after any lost
     /// session, and [reconnecting](crate::keep_connected) continues with the same open files.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn take_over(&self, saved: &FsState) -> Result<(), Error> {
         let inherited = match saved.predecessor() {
             Some(predecessor) => self.clerk().inherit(predecessor, TRANSFERRED_KINDS).await,

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use blockstore::snapshot::Snapshot;
-use fs::internal::RestoreEvidence;
+use fs::RestoreEvidence;
 
 use crate::{
     connect::Connector,
@@ -27,7 +27,7 @@ impl History {
     pub async fn read(connector: &Connector) -> Result<Self, Error> {
         let deadline = connector.world.clock.now() + connector.config.timeout;
         let status = connector.cluster.map.status(deadline).await.map_err(map_error)?;
-        let last_loss = blockstore::internal::last_loss(&status);
+        let last_loss = status.last_loss;
         Ok(Self { map: status.stamp.map_or(0, |stamp| stamp.map), last_loss })
     }
 

@@ -10,7 +10,6 @@ static VERSIONS: OnceLock<Versions> = OnceLock::new();
 
 /// Makes this process claim other versions than [`wire::VERSIONS`], for upgrade tests. Only the first
 /// call has an effect, and it must precede all use of a cluster.
-#[doc(hidden)]
 pub fn set_versions(versions: Versions) {
     let _ = VERSIONS.set(versions);
 }

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, error::Error as _, fmt, time::Duration};
 
 use blockstore::{Fence, client::ClientConfig, ids::ServerId, map::MapServer};
-use lockservice::{Namespace, SessionId, internal::Reports, message::SessionRow};
+use lockservice::{Namespace, Reports, SessionId, message::SessionRow};
 
 use crate::{
     connect::Connector,
@@ -17,7 +17,6 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The journal of a session that is live or awaits recovery.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct ActiveJournal {
     /// The session that writes the journal.
     pub session: SessionId,

@@ -21,7 +21,6 @@ const MAX_VALUE_BYTES: usize = 64 << 10;
 
 /// A Plumeria mount on this machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct MountEntry {
     /// The mount point.
     pub mountpoint: PathBuf,
@@ -33,7 +32,6 @@ pub struct MountEntry {
 
 /// What a mount shows: a volume of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Origin {
     /// See [`encode_source`].
     config: String,

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use blockstore::{ids::Volume, map::MapServer, snapshot::Snapshot};
 use lockservice::Purpose;
 use tokio::sync::mpsc;
-use world::{Time, World, internal::background, watch};
+use world::{Time, World, background, watch};
 
 use crate::{
     change_watch::ChangeWatch,
@@ -99,7 +99,7 @@ impl Publisher {
     }
 
     /// Runs until the sender of `interval` is dropped.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     async fn run(mut self, map: Arc<MapServer>, mut interval: watch::Receiver<Duration>) {
         let (world, mut has_failed) = (self.connector.world.clone(), false);
         let current_interval = interval.clone();

@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use fs::Fs;
 use lockservice::{Locks as _, message::Kind};
-use world::internal::background;
+use world::background;
 
 use crate::{
     connect::{Connection, Connector},
@@ -55,7 +55,7 @@ pub trait Frontend: Send + Sync {
 /// Returns when the file system is closed or has failed for another reason. Unless the frontend
 /// [reports losses](Frontend::reports_losses), it also returns if changes, locks or open files were
 /// lost. Every call then fails until the user mounts again.
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn keep_connected(connector: &Connector, frontend: &dyn Frontend) {
     let world = &connector.world;
     let role = if connector.config.session.kind == Kind::Worker { "worker" } else { "mount" };

@@ -16,11 +16,10 @@ use std::{
 use async_trait::async_trait;
 use blockstore::snapshot::Catalog;
 use lockservice::{
-    Clerk, Held, Locks as _, Namespace, RecoverError, Recoverer, Server, SessionId, clerk,
-    internal::Reports,
+    Clerk, Held, Locks as _, Namespace, RecoverError, Recoverer, Reports, Server, SessionId, clerk,
     message::{Kind, SessionRow},
 };
-use world::{World, internal::background, watch};
+use world::{World, background, watch};
 
 use crate::{
     connect::Connector,
@@ -106,7 +105,7 @@ struct RecoverySession {
 }
 
 impl RecoverySession {
-    #[world::internal::compile_once]
+    #[world::compile_once]
     async fn start(
         mut connector: Connector,
         locks: Arc<Server>,

@@ -19,7 +19,6 @@ use crate::{
 
 /// A client's handles to the services of a cluster.
 #[derive(Clone)]
-#[non_exhaustive]
 pub struct Access {
     /// The lock service, the volume map and the block servers.
     pub services: Cluster,
@@ -55,7 +54,6 @@ impl Access {
 }
 
 /// A cluster that runs in other processes. Its handles follow the membership of the coordinators.
-#[non_exhaustive]
 pub struct Remote {
     /// The identity with which this process calls the cluster.
     pub me: Identity,

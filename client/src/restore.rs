@@ -5,8 +5,6 @@
 
 mod credit;
 mod earlier;
-#[doc(hidden)]
-pub mod internal;
 mod present;
 mod report;
 mod start;
@@ -15,19 +13,26 @@ mod survey;
 use std::{ops::Range, sync::Arc, time::Duration};
 
 use blockstore::{
-    BLOCK, CHUNK, Durability, Offset, PAGE, VirtualDisk as _,
+    BLOCK, CHUNK, Durability, Offset, PAGE,
     snapshot::{Command, MAX_SNAPSHOTS, Snapshot},
 };
 use bytes::Bytes;
-use fs::{freeze::Freeze, internal::RestoreEvidence};
+use fs::{RestoreEvidence, freeze::Freeze};
 use lockservice::Pin;
 use parking_lot::Mutex;
 
 pub use self::start::{RestoreRequest, RestoreStart};
 use self::{
     credit::Credit,
-    earlier::{Restored, finished_name, pending_name},
+    earlier::{finished_name, pending_name},
 };
+pub use self::{
+    earlier::{Earlier, Restored},
+    present::Present,
+    report::{MAX_REPORT_BYTES, read_report, write_report},
+    survey::has_same_files,
+};
+pub use crate::restore_mark::Record;
 use crate::{
     changes::changed_blocks,
     connect::Connector,
@@ -37,6 +42,7 @@ use crate::{
     snapshots::{NOT_STOPPED, SnapshotSession, fs_error},
     volume_ref::VolumeRef,
 };
+use blockstore::VirtualDisk;
 
 /// How long closing waits for the writes in flight.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -92,7 +98,7 @@ impl Restore {
     ///
     /// # Errors
     /// [`Error::Refused`] if `base` was deleted; [`Error::Unreachable`] if a chain does not answer.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn differences(&self, base: Option<&Snapshot>) -> Result<Vec<Range<u64>>, Error> {
         let (volume, from) = (self.volume(), base.map(|it| it.handle));
         let is_previous = from == self.earlier.last().map(|it| it.snapshot.handle);
@@ -112,7 +118,7 @@ impl Restore {
     ///
     /// # Errors
     /// [`Error::Refused`] if the cluster is full; otherwise the step that failed.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn write(&self, at: Offset, data: Bytes) -> Result<(), Error> {
         self.check_range(at, data.len() as u64)?;
         let data = match self.volume().size {
@@ -171,7 +177,7 @@ impl Restore {
     ///
     /// # Errors
     /// The step that failed or timed out. The next restore then completes the remaining steps.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn finish(&mut self) -> Result<Snapshot, Error> {
         let (world, is_file_system) = (self.connector.world.clone(), self.volume().size.is_none());
         let (clerk, disk) = (Arc::clone(&self.session.clerk), Arc::clone(&self.session.disk));
@@ -246,6 +252,23 @@ impl Restore {
         }
         drop(writer_lock);
         session.close().await;
+    }
+
+    /// Changes what the finished restore records.
+    pub fn relabel(&mut self, label: String, note: Vec<u8>) {
+        (self.label, self.evidence.note) = (label, note);
+    }
+
+    /// Exempts snapshots of earlier restores from their deletion, and returns them.
+    pub fn keep_snapshots(&mut self, stays: impl Fn(&Restored) -> bool) -> Vec<Snapshot> {
+        self.listed.lock().take();
+        self.earlier.extract_if(.., |it| stays(it)).map(|it| it.snapshot).collect()
+    }
+
+    /// The content that the restore is replacing, for reading.
+    #[must_use]
+    pub fn disk(&self) -> Arc<dyn VirtualDisk> {
+        self.session.disk.clone()
     }
 }
 

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use blockstore::snapshot::{Catalog, Series, Snapshot};
-use world::{Time, internal::background};
+use world::{Time, background};
 
 use crate::{
     connect::Connector, error::Error, failure::Failure, snapshot_names::scheduled_name,
@@ -16,7 +16,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Follows the schedule, and never returns.
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn run_schedule(connector: Connector) {
     let (clock, mut retry_at) = (&connector.world.clock, Time::ZERO);
     loop {

@@ -7,13 +7,9 @@ use blockstore::{
     Fence, VirtualDisk,
     client::{Client, ClientConfig},
     ids::Volume,
-    internal::is_undo,
     snapshot::{Catalog, Series, Snapshot},
 };
-use fs::{
-    Fs, SnapshotSource,
-    internal::{SnapshotListing, UndoReply},
-};
+use fs::{Fs, SnapshotListing, SnapshotSource, UndoReply};
 
 use crate::{
     connect::Connector,
@@ -98,7 +94,7 @@ impl Connector {
     ///
     /// # Errors
     /// As for [`Self::open_snapshot`].
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn open_snapshot_with_id(&self, name: &str) -> Result<(Arc<Fs>, u32), Error> {
         self.volume.require_file_system()?;
         let catalog = self.catalog().await?;
@@ -162,11 +158,11 @@ impl SnapshotSource for Connector {
     }
 
     async fn listing(&self) -> Result<SnapshotListing, fs::Error> {
-        self.listing_of(|it| !is_undo(it)).await
+        self.listing_of(|it| !it.is_undo).await
     }
 
     async fn undo_listing(&self) -> Result<SnapshotListing, fs::Error> {
-        self.listing_of(is_undo).await
+        self.listing_of(|snapshot| snapshot.is_undo).await
     }
 
     async fn take_undo_snapshot(&self) -> UndoReply {

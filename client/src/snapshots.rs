@@ -61,7 +61,7 @@ impl Connector {
     ///
     /// # Errors
     /// If the cluster is unreachable.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn snapshot_session(&self) -> Result<SnapshotSession, Error> {
         self.open_snapshot_session(Requester::User).await
     }
@@ -107,7 +107,7 @@ impl SnapshotSession {
     /// # Errors
     /// [`Error::Refused`] for a name that is invalid or in use, or while a process of an earlier
     /// release is connected; otherwise the step that failed or timed out.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn create(&mut self, name: &str) -> Result<Snapshot, Error> {
         self.create_now(name, Retention::Manual).await
     }
@@ -231,7 +231,7 @@ impl SnapshotSession {
     /// # Errors
     /// [`Error::Refused`] if there is no such snapshot or the volume is mounted; otherwise the step
     /// that failed or timed out.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn revert(&mut self, name: &str) -> Result<Snapshot, Error> {
         let (world, clerk) = (self.connector.world.clone(), Arc::clone(&self.clerk));
         let mut freeze = Freeze::prepare(&world, &*clerk).await.map_err(fs_error)?;
@@ -272,7 +272,7 @@ impl SnapshotSession {
     /// # Errors
     /// [`Error::Refused`] for the main volume, one that is mounted or followed, or without
     /// `with_snapshots` one that has snapshots; otherwise the step that failed or timed out.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn delete_volume(&mut self, with_snapshots: bool) -> Result<(), Error> {
         let (world, name) = (&self.connector.world, &self.connector.volume.name);
         if self.connector.volume.is_main() {

@@ -14,7 +14,7 @@ use lockservice::{
     server::SessionEnd,
 };
 use parking_lot::Mutex;
-use world::{World, internal::background, watch};
+use world::{World, background, watch};
 
 use self::schedule::Schedule;
 use crate::{connect::Connector, volume_ref::VolumeRef};

@@ -39,7 +39,7 @@ pub fn enable(world: &World, client: &Client) -> Outcome {
     check_cluster(&credentials, config, client)?;
     // The renewal is the first connection of a node's process.
     if let Some(node) = dir.parent().filter(|node| NodeDir::new(world, node).is_claimed()) {
-        world::internal::keep_known_hosts_in(&node.join(KNOWN_HOSTS_FILE));
+        world::keep_known_hosts_in(&node.join(KNOWN_HOSTS_FILE));
     }
     renewal::start(world, client, &credentials, &dir)?;
     credentials.watch_files(world);

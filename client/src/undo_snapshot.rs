@@ -3,11 +3,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use blockstore::{
-    internal::{NoUndo, check_undo},
-    snapshot::Snapshot,
-};
-use fs::internal::{ListedSnapshot, UndoReply};
+use blockstore::{NoUndo, snapshot::Snapshot};
+use fs::{ListedSnapshot, UndoReply};
 use tokio::sync::oneshot;
 use world::Time;
 
@@ -26,7 +23,7 @@ pub(crate) fn listed(snapshot: &Snapshot) -> ListedSnapshot {
 }
 
 impl Connector {
-    /// See [`fs::internal::take_undo_snapshot`].
+    /// See [`fs::take_undo_snapshot`].
     pub(crate) async fn request_undo_snapshot(&self) -> UndoReply {
         let turn = Arc::clone(&self.undo_turn).try_lock_owned().ok();
         let Some(mut turn) = turn.filter(|turn| **turn <= self.world.clock.now()) else {
@@ -50,7 +47,7 @@ impl Connector {
         let (clock, volume) = (&self.world.clock, self.volume.handle);
         let catalog = self.catalog().await?;
         let (started, now) = (clock.now(), clock.wall().seconds);
-        if let Err(refusal) = check_undo(&catalog, volume, now) {
+        if let Err(refusal) = catalog.check_undo(volume, now) {
             *turn = started + REST_AFTER_REFUSAL;
             return Ok(Err(refusal));
         }
@@ -66,7 +63,7 @@ impl Connector {
                 Ok(Ok(snapshot))
             }
             // Another mount may have been faster.
-            Err(error) => match check_undo(&*self.catalog().await?, volume, clock.wall().seconds) {
+            Err(error) => match self.catalog().await?.check_undo(volume, clock.wall().seconds) {
                 Ok(()) => Err(error),
                 Err(refusal) => Ok(Err(refusal)),
             },

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use blockstore::snapshot::{Command, Snapshot, VolumeCommand};
-use lockservice::{Locks as _, Namespace, clerk::NoopHolder, internal::Reports};
+use lockservice::{Locks as _, Namespace, Reports, clerk::NoopHolder};
 
 use crate::{
     connect::Connector,
@@ -21,7 +21,7 @@ impl Connector {
     /// # Errors
     /// [`Error::Refused`] for a name that is invalid or in use, or while a server of an earlier
     /// release is running; otherwise the step that failed or timed out.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn create_volume(&self, name: &str, size: Option<u64>) -> Result<VolumeRef, Error> {
         let request = self.world.rng().next_u64();
         let create = VolumeCommand::Create { request, name: name.to_owned(), size };
@@ -40,7 +40,7 @@ impl Connector {
     /// # Errors
     /// [`Error::Refused`] for a name that is invalid or in use, or if the snapshot was deleted or is
     /// of a file system that was never formatted.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn clone_volume(&self, snapshot: &Snapshot, name: &str) -> Result<VolumeRef, Error> {
         // A clone counts as formatted, so its first mount would report lost data.
         if self.volume.size.is_none() && is_blank(&self.open_snapshot_disk(snapshot).await?).await?

@@ -35,7 +35,7 @@ impl Fs {
     ///
     /// # Errors
     /// [`Error::Stale`] and the general errors.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn remove_quota(&self, dir: InodeNo) -> Result<bool, Error> {
         let existed = self.quotas.remove(dir).await?;
         self.publish_quota_change().await?;
@@ -48,7 +48,7 @@ impl Fs {
     /// # Errors
     /// [`Error::Format`], which names the clients, while such a program is connected;
     /// [`Error::Invalid`] for a feature that this program does not know; [`Error::ReadOnly`].
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn enable_features(&self, wanted: Features) -> Result<(), Error> {
         self.features.enable(wanted).await
     }
@@ -59,7 +59,7 @@ impl Fs {
     ///
     /// # Errors
     /// [`Error::Stale`] and the general errors.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn quota(&self, ino: InodeNo) -> Result<Option<Quota>, Error> {
         self.quotas.get(ino).await
     }
@@ -68,7 +68,7 @@ impl Fs {
     ///
     /// # Errors
     /// The general errors.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn quotas(&self) -> Result<Vec<Quota>, Error> {
         self.quotas.list().await
     }
@@ -86,7 +86,7 @@ impl Fs {
     ///
     /// # Errors
     /// The general errors.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn quota_roots(&self) -> Result<Vec<InodeNo>, Error> {
         self.quotas.roots().await
     }
@@ -96,7 +96,7 @@ impl Fs {
     ///
     /// # Errors
     /// The general errors.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn free_orphans(&self, inos: &[InodeNo]) -> Result<Vec<InodeNo>, Error> {
         self.reclaim.free_orphans(inos).await
     }
@@ -105,7 +105,7 @@ impl Fs {
     ///
     /// # Errors
     /// The general errors.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn finish_truncations(&self, inos: &[InodeNo]) -> Result<(), Error> {
         self.reclaim.finish_truncations(inos).await
     }
@@ -114,7 +114,7 @@ impl Fs {
     ///
     /// # Errors
     /// If the disk or the lock service fails.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn adopt_orphans(&self) -> Result<(), Error> {
         self.segments.adopt_orphans().await
     }
@@ -124,7 +124,7 @@ impl Fs {
     ///
     /// # Errors
     /// The general errors.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn clean_dirty_segments(&self) -> Result<(), Error> {
         self.segments.clean_dirty_segments().await
     }

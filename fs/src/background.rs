@@ -7,7 +7,7 @@ use std::{pin::pin, sync::Arc, time::Duration};
 
 use futures_util::future::{Either, select};
 use tokio::sync::Notify;
-use world::internal::background;
+use world::background;
 
 use crate::{context::signals::Signals, error::Error, fs::Fs};
 

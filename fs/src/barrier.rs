@@ -16,7 +16,7 @@ use tokio::sync::Mutex;
 
 use crate::{
     barrier::state::BarrierHold,
-    bug::{self, Bug, InternalBug},
+    bug::Bug,
     context::{Context, owner::WeakOwner},
     error::Error,
     handover::state::Phase,
@@ -241,11 +241,11 @@ impl Barrier {
         }
         // The disk may have space again.
         let failed = failed_files(&self.ctx.state.lock());
-        if !failed.is_empty() && !InternalBug::SnapshotSkipsFailedFiles.is_enabled() {
+        if !failed.is_empty() && !Bug::SnapshotSkipsFailedFiles.is_enabled() {
             self.writeback.write_back(failed).await?;
         }
         loop {
-            if !bug::is_enabled(Bug::SnapshotUnwritten) {
+            if !Bug::SnapshotUnwritten.is_enabled() {
                 self.write_dirty_files().await?;
             }
             self.ctx.wait_until(|state| state.is_idle(EVERYTHING)).await?;
@@ -253,7 +253,7 @@ impl Barrier {
                 Ok(()) | Err(Error::NoSpace) => {}
                 Err(error) => return Err(error),
             }
-            if !bug::is_enabled(Bug::SnapshotUnflushed) {
+            if !Bug::SnapshotUnflushed.is_enabled() {
                 self.journal.checkpoint(Trim::Now).await?;
             }
             {
@@ -273,13 +273,13 @@ impl Barrier {
     }
 
     fn is_drained(&self, state: &State) -> bool {
-        let is_written = writable(state).is_empty() || bug::is_enabled(Bug::SnapshotUnwritten);
+        let is_written = writable(state).is_empty() || Bug::SnapshotUnwritten.is_enabled();
         let is_checkpointed = !state.needs_checkpoint(EVERYTHING)
             && self.journal.ring().is_none_or(|journal| journal.is_empty());
         is_written
             && state.is_idle(EVERYTHING)
             && state.journal.is_committed()
-            && (is_checkpointed || bug::is_enabled(Bug::SnapshotUnflushed))
+            && (is_checkpointed || Bug::SnapshotUnflushed.is_enabled())
     }
 
     /// Stops the file system as a lost lease would, because the volume is about to be reverted or

@@ -209,8 +209,6 @@ world::seeded_bugs! {
             "a load is cached although its lock was acquired during the read",
             Test("inode_read_before_its_lock_is_reloaded")
         ),
-    }
-    internal {
         SlowWriteStalls(
             "slow-write-stalls",
             "write-back on a slow link counts as stalled, so syncs also go through the journal",

@@ -12,7 +12,7 @@ use lockservice::{
 };
 use world::World;
 
-use crate::{bug::InternalBug, error::Error, layout::geometry::LOCK_INTERNAL};
+use crate::{bug::Bug, error::Error, layout::geometry::LOCK_INTERNAL};
 
 /// How long a tool's session gets to end. An internal one releases [`LOCK_INTERNAL`] just before.
 const CLOSE_GRACE: Duration = Duration::from_secs(2);
@@ -23,7 +23,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// # Errors
 /// If the lock service fails.
 pub async fn mark_internal(locks: &dyn Locks) -> Result<(), Error> {
-    if !InternalBug::InternalSessionCounts.is_enabled() {
+    if !Bug::InternalSessionCounts.is_enabled() {
         let span = Span::one(LOCK_INTERNAL);
         drop(locks.acquire(span, span, Mode::Shared).await?);
     }

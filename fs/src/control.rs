@@ -100,3 +100,12 @@ pub fn decode_layout(value: &[u8]) -> Option<FileLayout> {
     let extent = |&[offset, length, address]: &[u64; 3]| ExtentInfo { offset, length, address };
     Some(FileLayout { extents: extents.iter().map(extent).collect(), dirty_bytes: *dirty_bytes })
 }
+
+/// An attribute with an empty value. A directory has it only while it [is saved](crate::Fs::is_saved).
+pub const SAVED: &str = "system.plumeria.saved";
+
+/// As [`SYNC`], but a loss stays unreported, because the caller may have stopped waiting.
+pub const WRITE_BACK: &str = "system.plumeria.write_back";
+
+/// Reading this attribute acknowledges the loss that [`WRITE_BACK`] has returned. It never waits.
+pub const ACKNOWLEDGE_LOSS: &str = "system.plumeria.acknowledge_loss";

@@ -26,7 +26,6 @@ use crate::{
 
 /// What has happened to a path.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-#[non_exhaustive]
 pub enum ChangeKind {
     /// The name is gone.
     Removed,
@@ -54,7 +53,6 @@ impl ChangeKind {
 
 /// One difference between two states. Paths start with a slash.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-#[non_exhaustive]
 pub struct Change {
     /// The path in the second state; for a removal, that in the first.
     pub path: Vec<u8>,
@@ -110,7 +108,7 @@ impl fmt::Display for Change {
 ///
 /// # Errors
 /// If a disk fails, or the metadata that is read is damaged.
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn compare(
     from: &dyn VirtualDisk,
     to: &dyn VirtualDisk,

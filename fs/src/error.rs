@@ -177,4 +177,10 @@ impl Error {
                 | Self::Disk(blockstore::Error::Fenced(_))
         )
     }
+
+    /// Whether this says that something on the volume is unreadable or inconsistent.
+    #[must_use]
+    pub const fn is_damage(&self) -> bool {
+        matches!(self, Error::Damaged(_) | Error::Disk(blockstore::Error::Damaged { .. }))
+    }
 }

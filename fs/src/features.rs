@@ -138,7 +138,7 @@ impl VolumeFeatures {
     }
 
     /// Implements [`crate::Fs::enable_features`].
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub(crate) async fn enable(&self, wanted: Features) -> Result<(), Error> {
         if !Features::KNOWN.contains(wanted) {
             return Err(Error::Invalid);

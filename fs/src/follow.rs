@@ -68,7 +68,7 @@ impl Follower {
     ///
     /// # Errors
     /// If the snapshot has an unknown format or feature, or the disk fails.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn start(
         world: World,
         (snapshot, expiry): (Arc<dyn VirtualDisk>, Time),
@@ -151,7 +151,7 @@ impl Follower {
     ///
     /// # Errors
     /// If `snapshot` has an unknown feature or cannot be read. The replica then stays where it was.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn step(
         &mut self,
         snapshot: Arc<dyn VirtualDisk>,

@@ -75,12 +75,12 @@ pub const DECODERS: &[Decoder] = &[
     },
     Decoder {
         name: "snapshots attribute",
-        decode: |input| crate::internal::SnapshotListing::decode(input).map(drop),
+        decode: |input| crate::SnapshotListing::decode(input).map(drop),
         samples: || vec![b"true\n7 1896134399 monday".to_vec()],
     },
     Decoder {
         name: "undo attribute",
-        decode: |input| crate::internal::UndoReply::decode(input).map(drop),
+        decode: |input| crate::UndoReply::decode(input).map(drop),
         samples: || vec![b"taken\n7 1896134399 monday".to_vec(), b"refused\nno".to_vec()],
     },
     Decoder { name: "journal record", decode: record, samples: records },

@@ -20,7 +20,7 @@ use prost::Message as _;
 
 use self::state::{Phase, SavedFile, SavedLock, SavedOwner, SavedReplica, SavedState};
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     coherence::state::{advisory::AdvisoryLocks, open_files::OpenFiles},
     error::Error,
     fs::Fs,
@@ -127,7 +127,7 @@ impl Fs {
     ///
     /// # Errors
     /// If the file system has failed, or write-back fails.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn prepare_handover(&self) -> Result<(), Error> {
         {
             let mut state = self.ctx.state.lock();
@@ -146,11 +146,11 @@ impl Fs {
     ///
     /// # Errors
     /// If the file system has failed, or has changes that cannot be written.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn freeze_for_handover(&self, current: Option<Volume>) -> Result<FsState, Error> {
         self.advisory.end_turns().await;
         self.ctx.state.lock().handover = Phase::Frozen;
-        if !InternalBug::HandoverWithoutFlush.is_enabled() {
+        if !Bug::HandoverWithoutFlush.is_enabled() {
             self.flush_for_handover().await?;
         }
         let retained = self.retained.lock();
@@ -213,7 +213,7 @@ impl Fs {
         assert!(state.handover == Phase::Frozen, "a hand-over stops only a frozen file system");
         let is_clean = state.writeback.files().next().is_none();
         assert!(
-            is_clean || InternalBug::HandoverWithoutFlush.is_enabled(),
+            is_clean || Bug::HandoverWithoutFlush.is_enabled(),
             "L8: a file has changed since the freeze"
         );
         state.status.begin_close();
@@ -274,7 +274,7 @@ mod tests {
 
     #[test]
     fn first_format_is_read() {
-        let bytes = world::internal::hex::decode_all(FIRST_FORMAT).unwrap();
+        let bytes = world::hex::decode_all(FIRST_FORMAT).unwrap();
         assert_eq!(FsState::decode(&bytes), Some(FsState::sample()));
     }
 

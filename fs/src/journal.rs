@@ -23,7 +23,7 @@ use std::sync::{
 use async_trait::async_trait;
 use blockstore::quorum::Quorum;
 use tokio::sync::{Mutex, Notify};
-use world::internal::background;
+use world::background;
 
 pub use self::{
     replicas::replica_sets,

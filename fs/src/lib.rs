@@ -112,12 +112,9 @@ mod files;
 pub mod follow;
 mod fs;
 mod fsck;
-#[doc(hidden)]
 pub mod fuzz;
 pub mod handover;
 mod inode_map;
-#[doc(hidden)]
-pub mod internal;
 pub mod journal;
 mod kernel;
 pub mod layout;
@@ -128,6 +125,7 @@ pub mod path;
 pub mod permissions;
 mod prefetch;
 pub mod quota;
+mod read_path;
 mod reclaim;
 pub mod restore;
 mod revoke;
@@ -145,23 +143,41 @@ mod types;
 mod writeback;
 
 pub use barrier::freeze;
+pub use coherence::advisory::turn_locks::LOCK_TURNS;
 pub use config::{Config, Stats};
+pub use error::FileError;
 pub use error::{Error, RefusalKind};
+pub use files::{FilePath, Handle, Links, Place, Removal, Target, View, is_outage};
 pub use fs::Fs;
+pub use fsck::salvage::losses::find_incomplete_files;
 pub use fsck::{check, repair, salvage};
 pub use inode_map::InodeMap;
 pub use journal::recover::Recovery;
 pub use journal::truncations;
 pub use kernel::{CurrentSize, KernelCache, MAX_IO_PAUSE};
+pub use layout::{geometry::METADATA_ADDRESSES, restore_evidence::RestoreEvidence};
+pub use layout::{geometry::is_metadata_chunk, quota::belongs_to_files};
 pub use lockservice::{
     Mode,
     advisory::{ByteRange, LockOutcome, LockOwner, LockRequest, WaitMode},
 };
 pub use ops::monitoring::{ExtentInfo, FileLayout, LockActivity};
+pub use ops::{
+    Changes, SETGID, SETUID, STICKY, acl::acl_of_mode, lookup::expecting,
+    removal_stamp::RemovalStamp, xattr::is_supported_xattr,
+};
+pub use path::escaped_path;
+pub use prefetch::without_lock_prefetch;
+pub use read_path::ReadPath;
+pub use snapshots::listing::{ListedSnapshot, SnapshotListing, UndoReply};
 pub use snapshots::open::SnapshotSource;
+pub use space::census::inodes_on;
 pub use space::dirty_segments;
 pub use space::orphans;
+pub use state::contention::{MovingLock, SharingPattern};
 pub use state::loss::Loss;
+pub use tree_scan::{TreeEntry, scan_tree};
+pub use txn::guard::{ExpectedFiles, FileId, Guard, Subject, guarded};
 pub use types::{
     Allocate, Attributes, Caller, DirEntry, Entry, EntryChange, InodeFlags, InodeNo, Kind, Lookup,
     Node, RenameMode, SetAttributes, SetTime, Statfs, Statx, XattrMode,

@@ -46,7 +46,7 @@ pub async fn superblock(disk: &Arc<dyn VirtualDisk>) -> Result<Superblock, Error
 ///
 /// # Errors
 /// If the volume holds other data, or the disk fails.
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn format(
     world: &World,
     disk: &Arc<dyn VirtualDisk>,

@@ -21,7 +21,6 @@ use crate::{
 const MAX_IO_BYTES: usize = 1 << 20;
 
 /// Reads a path in the form of this module.
-#[doc(hidden)]
 #[must_use]
 pub fn escaped_path(path: &str) -> FilePath {
     FilePath::of(path.split('/').filter(|name| !name.is_empty() && *name != ".").map(unescape))
@@ -35,7 +34,7 @@ fn view(fs: &Fs) -> View<'_> {
 ///
 /// # Errors
 /// [`Error::NotFound`], [`Error::NotDirectory`].
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn stat(fs: &Fs, path: &str) -> Result<Attributes, Error> {
     Ok(view(fs).find(&escaped_path(path), Links::Never).await?.attributes)
 }
@@ -76,7 +75,7 @@ pub async fn of_directory(fs: &Fs, dir: InodeNo) -> Result<String, Error> {
 ///
 /// # Errors
 /// If the cluster fails.
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn of_directories(fs: &Fs, dirs: &[InodeNo]) -> Result<Vec<Option<String>>, Error> {
     let mut ancestry = Ancestry::default();
     for dir in dirs {
@@ -93,7 +92,7 @@ pub async fn of_directories(fs: &Fs, dirs: &[InodeNo]) -> Result<Vec<Option<Stri
 ///
 /// # Errors
 /// [`Error::NotDirectory`] if a component exists and is not a directory.
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn make_directories(fs: &Fs, path: &str, caller: Caller) -> Result<InodeNo, Error> {
     Ok(View::unchecked(fs, caller).make_directories(&escaped_path(path), 0o755).await?.ino())
 }
@@ -102,7 +101,7 @@ pub async fn make_directories(fs: &Fs, path: &str, caller: Caller) -> Result<Ino
 ///
 /// # Errors
 /// As [`Fs::read`].
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn read_range(fs: &Fs, ino: InodeNo, offset: u64, length: u64) -> Result<Vec<u8>, Error> {
     let mut content = Vec::new();
     while (content.len() as u64) < length {
@@ -131,7 +130,7 @@ pub async fn read_file(fs: &Fs, path: &str) -> Result<Vec<u8>, Error> {
 ///
 /// # Errors
 /// As [`Fs::create`] and [`Fs::write`].
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn write_file(
     fs: &Fs,
     path: &str,
@@ -167,7 +166,7 @@ async fn write_all(fs: &Fs, ino: InodeNo, content: &[u8]) -> Result<(), Error> {
 ///
 /// # Errors
 /// As [`stat`] and [`Fs::readdir`].
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn list(fs: &Fs, path: &str) -> Result<Vec<DirEntry>, Error> {
     view(fs).find(&escaped_path(path), Links::Never).await?.entries(false).await
 }
@@ -176,7 +175,7 @@ pub async fn list(fs: &Fs, path: &str) -> Result<Vec<DirEntry>, Error> {
 ///
 /// # Errors
 /// As [`Fs::rename`].
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn rename(fs: &Fs, from: &str, to: &str) -> Result<(), Error> {
     let from = view(fs).place(&escaped_path(from)).await?;
     let to = view(fs).place(&escaped_path(to)).await?;
@@ -187,7 +186,7 @@ pub async fn rename(fs: &Fs, from: &str, to: &str) -> Result<(), Error> {
 ///
 /// # Errors
 /// As [`stat`], [`Fs::unlink`] and [`Fs::rmdir`].
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn remove_all(fs: &Fs, path: &str) -> Result<(), Error> {
     let (parent, name) = view(fs).place(&escaped_path(path)).await?.into_name();
     let has_existed = view(fs).remove_tree(&parent, &name, Removal::default()).await?;

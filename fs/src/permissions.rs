@@ -79,14 +79,7 @@ impl User {
     }
 
     /// As [`Self::may`], without the privilege of root.
-    pub(crate) fn is_granted(
-        &self,
-        owner: u32,
-        group: u32,
-        mode: u32,
-        acl: &[u8],
-        wants: u32,
-    ) -> bool {
+    pub fn is_granted(&self, owner: u32, group: u32, mode: u32, acl: &[u8], wants: u32) -> bool {
         let allows = |bits: u32| bits & wants == wants;
         if self.uid == owner {
             return allows(mode >> 6);

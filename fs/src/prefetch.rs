@@ -324,7 +324,7 @@ impl Prefetcher {
     }
 
     /// Loads those of `inos` whose locks are held, and the first pages of the directories.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     async fn load_locked(&self, mut inos: Vec<InodeNo>) -> Result<(), Error> {
         {
             let state = self.ctx.state.lock();

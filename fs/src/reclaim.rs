@@ -21,7 +21,7 @@ use lockservice::{Mode, Name};
 use tokio::sync::{Mutex, oneshot};
 
 use crate::{
-    bug::{self, Bug, InternalBug},
+    bug::Bug,
     cache::state::allocation::map_entries,
     coherence::open_files::OpenLocks,
     context::{Context, owner::WeakOwner},
@@ -202,9 +202,7 @@ impl Reclaim {
             .run(|tx| {
                 // Taking the barrier counts as a change for read replicas.
                 let is_unclaimable = |ino: &InodeNo| tx.is_open_elsewhere(*ino);
-                if !batch.iter().all(is_unclaimable)
-                    || InternalBug::RecheckTakesBarrier.is_enabled()
-                {
+                if !batch.iter().all(is_unclaimable) || Bug::RecheckTakesBarrier.is_enabled() {
                     tx.need_barrier()?;
                 }
                 let mut victims = Vec::new();
@@ -251,7 +249,7 @@ impl Reclaim {
 
     /// Frees or detaches the extents of `victims`. Those that stay in the list are still claimed.
     async fn free_victims(&self, victims: &mut Vec<Victim>) -> Result<(), Error> {
-        if !bug::is_enabled(Bug::FreeBeforeLog) {
+        if !Bug::FreeBeforeLog.is_enabled() {
             self.journal.commit().await?;
         }
         // An allocation map has a fixed address, so its file must wait for the discard.
@@ -308,7 +306,7 @@ impl Reclaim {
         if extents.is_empty() {
             return Ok(());
         }
-        if !bug::is_enabled(Bug::ReuseUndiscarded) {
+        if !Bug::ReuseUndiscarded.is_enabled() {
             let ranges = merged_ranges(extents.clone());
             self.journal.superseding_inline(&ranges, self.ctx.discard_all(&ranges)).await?;
         }
@@ -348,7 +346,7 @@ impl Reclaim {
             // A replay could consider that change newer than the new owner's content.
             self.journal.checkpoint(Trim::Required).await?;
         }
-        if !data.is_empty() && !bug::is_enabled(Bug::ReuseUndiscarded) {
+        if !data.is_empty() && !Bug::ReuseUndiscarded.is_enabled() {
             let mut ranges = merged_ranges(data);
             let files = victims.iter().map(|victim| (victim.ino, victim.frees_inode));
             ranges.extend(self.unused_allocation_maps(files));

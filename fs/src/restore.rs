@@ -10,7 +10,7 @@ use lockservice::{Locks, Mode, Span};
 use world::World;
 
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     disk::cache_token,
     error::Error,
     features,
@@ -80,7 +80,7 @@ pub async fn begin(disk: &dyn VirtualDisk) -> Result<(), Error> {
     if !matches!(Superblock::decode(&page), Ok(Some(found)) if found.is_known_format()) {
         page = PLACEHOLDER.encode().to_vec();
     }
-    set_mark(&mut page, !InternalBug::RestoreUnmarked.is_enabled())?;
+    set_mark(&mut page, !Bug::RestoreUnmarked.is_enabled())?;
     Ok(disk.write(SUPERBLOCK, vec![page.into()], Durability::Now).await?)
 }
 
@@ -100,13 +100,13 @@ pub fn convert(at: Offset, data: Bytes) -> Result<Bytes, Error> {
     if at == SUPERBLOCK {
         let page = data.get_mut(..PAGE as usize).ok_or(Error::Invalid)?;
         features::check_supported(superblock::features(page)?, true)?;
-        set_mark(page, !InternalBug::RestoreUnmarked.is_enabled())?;
+        set_mark(page, !Bug::RestoreUnmarked.is_enabled())?;
     }
     for (index, sector) in (0..).zip(data.as_chunks_mut::<{ INODE_BYTES as usize }>().0) {
         // A damaged header stays as it is, for `fsck` to find.
         if Block::at(Offset(at.0.saturating_add(index * INODE_BYTES))).is_some()
             && let Ok(Some((kind, version))) = read_header(sector)
-            && !InternalBug::RestoreKeepsVersions.is_enabled()
+            && !Bug::RestoreKeepsVersions.is_enabled()
         {
             write_header(sector, kind, version.min(RESTORED_VERSION));
         }
@@ -124,7 +124,7 @@ pub async fn seal(world: &World, disk: &dyn VirtualDisk) -> Result<(), Error> {
     if found.is_none_or(|found| found.volume == PLACEHOLDER.volume) {
         return Err(Damaged("backup: it has no superblock").into());
     }
-    if InternalBug::RestoreKeepsCacheToken.is_enabled() {
+    if Bug::RestoreKeepsCacheToken.is_enabled() {
         return Ok(());
     }
     cache_token::renew(world, disk).await

@@ -11,7 +11,7 @@ use lockservice::{Mode, Span};
 
 use crate::{
     barrier::Barrier,
-    bug::InternalBug,
+    bug::Bug,
     coherence::{
         advisory::{Advisory, turn_locks::LOCK_TURNS},
         invalidate::Invalidator,
@@ -82,7 +82,7 @@ impl Revoker {
             let may_be_freed = |ino: InodeNo| {
                 ino != InodeNo::ROOT
                     && self.ctx.locks.granted(ino.open_lock(), Mode::Shared).is_none()
-                    && !InternalBug::ForfeitedFileStaysOpen.is_enabled()
+                    && !Bug::ForfeitedFileStaysOpen.is_enabled()
             };
             if inodes_in(span)
                 .is_some_and(|range| state.open_files.open_in(range).any(may_be_freed))
@@ -93,7 +93,7 @@ impl Revoker {
             // The gate invalidates the loads in flight.
             let gate = state.gates.open(span, None);
             state.gates.advance(gate, Stage::Finished);
-            if !InternalBug::ForfeitedCacheKept.is_enabled() {
+            if !Bug::ForfeitedCacheKept.is_enabled() {
                 state.drop_span(span);
             }
             state.open_files.referenced_in(span).collect()

@@ -18,7 +18,7 @@
 
 use std::time::Duration;
 
-use blockstore::internal::{DEFAULT_DEADLINE, JOURNAL_ATTEMPT_TIMEOUT, READ_ATTEMPT_TIMEOUT};
+use blockstore::{DEFAULT_DEADLINE, JOURNAL_ATTEMPT_TIMEOUT, READ_ATTEMPT_TIMEOUT};
 
 // A commit
 

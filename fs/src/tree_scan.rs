@@ -62,7 +62,7 @@ struct Name {
 ///
 /// # Errors
 /// [`Error::NotFound`] if `root` does not exist; or if the disk fails or is damaged.
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn scan_tree(
     disk: &Arc<dyn VirtualDisk>,
     root: InodeNo,

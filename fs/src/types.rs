@@ -67,7 +67,6 @@ pub struct Entry {
 
 /// What `statx` reports beyond `stat`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct Statx {
     /// The attributes that `stat` reports.
     pub entry: Entry,
@@ -205,7 +204,6 @@ pub enum RenameMode {
 
 /// What [`crate::Fs::change_entry_if`] does to a name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum EntryChange {
     /// Names an open file from [`crate::Fs::create_unnamed`], in place of any other file. Its ctime
     /// becomes its mtime, so the two differ after any later change that restores the mtime.

@@ -129,8 +129,6 @@ world::seeded_bugs! {
             "the client counts its lease from the renewal's reply",
             Test("lease_counts_from_renewal_send_time")
         ),
-    }
-    internal {
         CrashOfOtherSession(
             "crash-of-other-session",
             "the report of a crash ends another session with the same ID",

@@ -45,7 +45,7 @@ use std::{
 use async_trait::async_trait;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
-use world::{Task, Time, World, internal::background};
+use world::{Task, Time, World, background};
 
 use crate::{
     clerk::api::{Holder, Pin, Recoverer},

@@ -18,7 +18,6 @@
 
 pub mod bug;
 pub mod clerk;
-#[doc(hidden)]
 pub mod fuzz;
 mod protocol;
 pub mod registry;
@@ -46,19 +45,11 @@ pub use protocol::{
     shards,
     transfer::{Transfer, Transferred},
 };
+pub use protocol::{
+    forfeiture::{Forfeited, Resume},
+    report_cache::ReportCache,
+    service::Reports,
+};
 pub use registry::Registry;
 pub use server::{Server, engine};
 pub use table::Table;
-
-/// Items for Plumeria's own crates. They are no part of the API.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::{
-        clerk::forfeiture::allow_forfeiture,
-        protocol::{
-            forfeiture::{Forfeited, Resume},
-            report_cache::ReportCache,
-            service::Reports,
-        },
-    };
-}

@@ -38,7 +38,7 @@ use futures_util::StreamExt;
 use metrics::{Counter, Histogram};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
-use world::{Task, Time, World, internal::background};
+use world::{Task, Time, World, background};
 
 use crate::{
     protocol::{

@@ -47,7 +47,7 @@ pub use locks::Mark;
 pub(crate) use retention::Retention;
 
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     protocol::{
         forfeiture::Forfeited,
         group::{LockGroup, MoveId, Shard},
@@ -267,7 +267,7 @@ impl Table {
 
     fn apply_registry_ops(&mut self, session: SessionId, seq: Seq, ops: &[Op]) -> Reply {
         let Some(row) = self.live(session) else { return Reply::Expired };
-        if seq <= row.tree_seq && !bug::is_enabled(Bug::ChangeTwice) {
+        if seq <= row.tree_seq && !Bug::ChangeTwice.is_enabled() {
             // The client has stopped waiting for the results of older batches.
             let previous = row.tree_last.clone().filter(|_| seq == row.tree_seq);
             return previous.map_or(Reply::Refused, Reply::Tree);
@@ -294,7 +294,7 @@ impl Table {
         else {
             return if unannounced { Reply::Unmet } else { Reply::Expired };
         };
-        if seq <= row.seq && !bug::is_enabled(Bug::BatchTwice) {
+        if seq <= row.seq && !Bug::BatchTwice.is_enabled() {
             let previous = row.refused.filter(|_| seq == row.seq);
             return previous.map_or(Reply::Done, |(group, by)| Reply::Moved { group, by });
         }

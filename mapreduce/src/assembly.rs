@@ -41,7 +41,7 @@ impl Worker {
     ///
     /// # Errors
     /// If a directory of the worker cannot be prepared.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn open_with(
         world: &World,
         cluster: &Cluster,
@@ -68,7 +68,7 @@ impl Worker {
 ///
 /// # Errors
 /// As for [`crate::run`].
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn run_local(
     world: &World,
     (scratch, workers): (&Path, u32),
@@ -126,7 +126,7 @@ pub async fn start_local_workers(
 ///
 /// # Errors
 /// As for [`Worker::open`].
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn start_local_workers_with(
     world: &World,
     cluster: &Cluster,

@@ -26,30 +26,10 @@ mod builtin;
 mod coordinator;
 mod data;
 mod error;
-#[doc(hidden)]
 pub mod fuzz;
 mod protocol;
 mod ui;
 mod worker;
-
-/// Items for Plumeria's own crates. They are no part of the API.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::{
-        coordinator::job::warnings::warnings_after,
-        data::input::{
-            glob::{alternatives as glob_alternatives, matches as glob_matches},
-            links::Mounts,
-        },
-        protocol::{
-            options::parse_with_scripts as streaming_options_with_scripts,
-            query::{
-                ListedJob, find_job, find_running_job, finished_jobs, prompt_workers, running_jobs,
-            },
-            spec::{encoding::needs_current_proxy, mounts::set_mounts},
-        },
-    };
-}
 
 /// Generated gRPC types.
 #[allow(
@@ -73,9 +53,14 @@ pub use api::{
     Partitioner, Raw, Record, Reducer, Scratch, SumReducer, Text, TextLines, Values, WholeFile,
 };
 pub use assembly::{check_local_workers, run_local, start_local_workers, start_local_workers_with};
+pub use coordinator::job::warnings::warnings_after;
 pub use coordinator::{
     job::{Submission, Summary, Watch, WorkerSet, run, run_with_discovery, upload_path},
     output::Upload,
+};
+pub use data::input::{
+    glob::{alternatives as glob_alternatives, matches as glob_matches},
+    links::Mounts,
 };
 pub use data::{
     codec::Codec,
@@ -95,6 +80,11 @@ pub use protocol::{
     query::{JobInfo, Log, find, history, jobs, kill, logs},
     spec::{JobSpec, Program, Shuffle, weight},
     streaming::{ShippedFile, Streaming, pack::pack_directory},
+};
+pub use protocol::{
+    options::parse_with_scripts as streaming_options_with_scripts,
+    query::{ListedJob, find_job, find_running_job, finished_jobs, prompt_workers, running_jobs},
+    spec::encoding::needs_current_proxy,
 };
 pub use ui::{pages::JobPages, server::StatusPage};
 pub use worker::{

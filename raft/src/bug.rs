@@ -1,6 +1,6 @@
 //! Seeded bugs: deliberate faults that show that the simulator's checks can fail.
 //!
-//! Each faulty branch is guarded by `bug::is_enabled(Bug::Name)`. Without the feature `seeded-bugs`
+//! Each faulty branch is guarded by `Bug::Name.is_enabled()`. Without the feature `seeded-bugs`
 //! that call is the constant `false`, and the compiler removes the branch. This crate has no
 //! dependencies in the workspace, so it declares its bugs with its own macro.
 
@@ -65,58 +65,12 @@ seeded_bugs! {
     LeaveJointEarly("leave-joint-early", "the joint configuration is left before it commits"),
     LearnerCounted("learner-counted", "learners count towards a quorum"),
     EmptiedVotes("emptied-votes", "a member that lost its disk votes before it is rebuilt"),
-}
-
-/// A seeded bug that is newer than [`Bug`], which cannot gain variants. The simulator detects every
-/// one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum InternalBug {
-    /// Faulty behaviour: a member that lacks entries it had acknowledged is not rebuilt.
-    IgnoreRollback,
-    /// Faulty behaviour: a restarted member votes for a log that is behind another voter's.
-    IgnorePeerLogs,
+    IgnoreRollback("ignore-rollback", "a member that lacks entries it had acknowledged is not rebuilt"),
+    IgnorePeerLogs("ignore-peer-logs", "a restarted member votes for a log behind another voter's"),
 }
 
 thread_local! {
     static SELECTED: Cell<Option<Bug>> = const { Cell::new(None) };
-    static SELECTED_INTERNAL: Cell<Option<InternalBug>> = const { Cell::new(None) };
-}
-
-impl InternalBug {
-    /// The bugs that the simulator can select.
-    pub const ALL: &[Self] = &[Self::IgnoreRollback, Self::IgnorePeerLogs];
-
-    /// Returns the name that selects this bug.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::IgnoreRollback => "ignore-rollback",
-            Self::IgnorePeerLogs => "ignore-peer-logs",
-        }
-    }
-
-    /// Returns a description of the faulty behaviour.
-    #[must_use]
-    pub const fn description(self) -> &'static str {
-        match self {
-            Self::IgnoreRollback => {
-                "a member that lacks entries it had acknowledged is not rebuilt"
-            }
-            Self::IgnorePeerLogs => "a restarted member votes for a log behind another voter's",
-        }
-    }
-
-    /// Like [`Bug::choose`].
-    pub fn choose(bug: Option<Self>) {
-        SELECTED_INTERNAL.set(bug);
-    }
-
-    /// Returns whether this bug is enabled on this thread.
-    #[inline]
-    pub(crate) fn is_enabled(self) -> bool {
-        cfg!(feature = "seeded-bugs") && SELECTED_INTERNAL.get() == Some(self)
-    }
 }
 
 impl Bug {
@@ -132,10 +86,10 @@ impl Bug {
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|bug| bug.name() == name)
     }
-}
 
-/// Returns whether `bug` is enabled on this thread.
-#[inline]
-pub(crate) fn is_enabled(bug: Bug) -> bool {
-    cfg!(feature = "seeded-bugs") && SELECTED.get() == Some(bug)
+    /// Returns whether this bug is enabled on this thread.
+    #[inline]
+    pub(crate) fn is_enabled(self) -> bool {
+        cfg!(feature = "seeded-bugs") && SELECTED.get() == Some(self)
+    }
 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::bug::{self, Bug};
+use crate::bug::Bug;
 use crate::effect::HardState;
 use crate::ids::{MemberId, Sequence, Term};
 use crate::message::Body;
@@ -51,7 +51,7 @@ impl Node {
         let mut after = self.persist_for_all();
         let stage = Stage::Vote(after);
         let mut granted = BTreeSet::new();
-        if bug::is_enabled(Bug::OwnVoteUnsynced) {
+        if Bug::OwnVoteUnsynced.is_enabled() {
             after = Sequence::ZERO;
             granted.insert(self.config.id);
         }

@@ -4,7 +4,7 @@
 //! leader asks its driver to read each chunk, and the follower hands each chunk to its driver to
 //! write.
 
-use crate::bug::{self, Bug};
+use crate::bug::Bug;
 use crate::checkpoint_receiver::{CheckpointReceiver, ChunkResult};
 use crate::effect::Effect;
 use crate::ids::{Index, MemberId, Round, Sequence};
@@ -64,11 +64,10 @@ impl Node {
     /// Returns whether the local log already covers `checkpoint`, and advances the commit index to
     /// it if so. Later entries may be committed and must be retained (section 7).
     fn check_covered(&mut self, checkpoint: &Checkpoint) -> bool {
-        if self.log.has(checkpoint.last) && !bug::is_enabled(Bug::ForgetTail) {
+        if self.log.has(checkpoint.last) && !Bug::ForgetTail.is_enabled() {
             self.commit = self.commit.max(checkpoint.last.index);
         }
-        let covered =
-            checkpoint.last.index <= self.commit && !bug::is_enabled(Bug::OlderCheckpoint);
+        let covered = checkpoint.last.index <= self.commit && !Bug::OlderCheckpoint.is_enabled();
         if covered && self.incoming.as_ref().is_some_and(|i| i.checkpoint == *checkpoint) {
             self.incoming = None;
         }
@@ -111,7 +110,7 @@ impl Node {
             self.applied = last.index;
             self.reconfigure();
             self.restoring = self.persist_for_all();
-            let early = bug::is_enabled(Bug::RestoreEarly);
+            let early = Bug::RestoreEarly.is_enabled();
             let after = if early { Sequence::ZERO } else { self.restoring };
             self.outbox.hold(after, Effect::Restore(checkpoint));
         }

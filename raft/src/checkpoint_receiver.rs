@@ -3,7 +3,7 @@
 //! A chunk is acknowledged once it is durable, so an interrupted transfer resumes where it stopped.
 //! Each chunk goes directly into a persist. `checkpoint` decides whether to accept a checkpoint.
 
-use crate::bug::{self, Bug};
+use crate::bug::Bug;
 use crate::ids::{Sequence, Term};
 use crate::message::{Checkpoint, Chunk};
 
@@ -57,12 +57,12 @@ impl CheckpointReceiver {
         self.term = self.term.max(term);
         let end = chunk.offset.saturating_add(chunk.data.len() as u64);
         let size = self.checkpoint.size;
-        if end > size || (chunk.offset > self.received && !bug::is_enabled(Bug::WrongOffset)) {
+        if end > size || (chunk.offset > self.received && !Bug::WrongOffset.is_enabled()) {
             return ChunkResult::OutOfOrder;
         }
         let is_probe = chunk.data.is_empty() && (size > 0 || self.last_persist.is_some());
         let follows = chunk.offset == self.received
-            || (chunk.offset > self.received && bug::is_enabled(Bug::WrongOffset));
+            || (chunk.offset > self.received && Bug::WrongOffset.is_enabled());
         if follows && !is_probe {
             self.received = end;
             self.last_persist = (end == size).then_some(sequence);

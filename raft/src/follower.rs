@@ -3,7 +3,7 @@
 //! A reply that acknowledges state is withheld until that state is durable. Each call site names
 //! the persist that its reply depends on.
 
-use crate::bug::{self, Bug};
+use crate::bug::Bug;
 use crate::effect::HardState;
 use crate::ids::{Index, MemberId, Round, Sequence, Term};
 use crate::message::{Append, AppendReply, Body, Conflict, Entry, Outcome, Payload, Position};
@@ -24,14 +24,14 @@ impl Node {
             State::Leader(leader) => Some(leader.last_quorum_contact(self)),
             _ => self.last_leader_contact,
         };
-        !bug::is_enabled(Bug::DisregardLeader)
+        !Bug::DisregardLeader.is_enabled()
             && contact.is_some_and(|contact| self.now < contact + self.config.election_min)
     }
 
     /// Returns whether a candidate for `term` whose log ends at `last` is up to date (section 5.4.1).
     /// A member that is rebuilding cannot tell.
     fn accepts_log(&self, term: Term, last: Position) -> bool {
-        let rebuilding = self.hard.rebuilding && !bug::is_enabled(Bug::EmptiedVotes);
+        let rebuilding = self.hard.rebuilding && !Bug::EmptiedVotes.is_enabled();
         !rebuilding
             && last.covers(self.log.last())
             && self.vote_guard.allows((term, last), &self.voters, &self.config, self.now)
@@ -49,7 +49,7 @@ impl Node {
     /// Handles a vote request for the current term.
     pub(crate) fn handle_vote(&mut self, from: MemberId, last: Position) {
         let can_vote =
-            self.hard.vote.is_none_or(|vote| vote == from || bug::is_enabled(Bug::VoteTwice));
+            self.hard.vote.is_none_or(|vote| vote == from || Bug::VoteTwice.is_enabled());
         let leaderless = matches!(self.state, State::Follower(Follower { leader: None, .. }));
         let granted = can_vote && leaderless && self.accepts_log(self.hard.term, last);
         if granted {
@@ -58,11 +58,8 @@ impl Node {
             }
             self.reset_election_timer();
         }
-        let after = if bug::is_enabled(Bug::VoteUnsynced) {
-            Sequence::ZERO
-        } else {
-            self.persist_for_all()
-        };
+        let after =
+            if Bug::VoteUnsynced.is_enabled() { Sequence::ZERO } else { self.persist_for_all() };
         self.send(from, Body::VoteReply { granted }, after);
     }
 
@@ -122,7 +119,7 @@ impl Node {
                 let outcome = Outcome::Accepted { matched: matched.min(stable) };
                 self.send_reply(from, round, outcome, self.persist_for_hard());
             }
-            Outcome::Accepted { .. } if bug::is_enabled(Bug::AckUnsynced) => {
+            Outcome::Accepted { .. } if Bug::AckUnsynced.is_enabled() => {
                 self.send_reply(from, round, outcome, self.persist_for_hard());
             }
             Outcome::Accepted { .. } => {
@@ -161,7 +158,7 @@ impl Node {
             }
             prev = base;
         }
-        let matches = if bug::is_enabled(Bug::MatchByIndex) {
+        let matches = if Bug::MatchByIndex.is_enabled() {
             self.log.term(prev.index).is_some()
         } else {
             self.log.has(prev)
@@ -173,7 +170,7 @@ impl Node {
         for entry in entries {
             match self.log.term(entry.index) {
                 // A duplicate or delayed append must not truncate the entries that follow.
-                Some(term) if term == entry.term && !bug::is_enabled(Bug::TruncateAlways) => {
+                Some(term) if term == entry.term && !Bug::TruncateAlways.is_enabled() => {
                     continue;
                 }
                 Some(term) if entry.index <= self.commit && term != entry.term => {
@@ -186,7 +183,7 @@ impl Node {
             self.log.append(entry);
         }
         self.reconfigure();
-        let known = if bug::is_enabled(Bug::CommitUnmatched) { self.log.last().index } else { end };
+        let known = if Bug::CommitUnmatched.is_enabled() { self.log.last().index } else { end };
         self.commit = self.commit.max(commit.min(known));
         Some(Outcome::Accepted { matched: end })
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::bug::{self, Bug};
+use crate::bug::Bug;
 use crate::checkpoint_sender::{Action, ChunkRequest};
 use crate::effect::{Effect, Refusal};
 use crate::ids::{Index, MemberId, Round, Sequence, Ticket};
@@ -189,14 +189,11 @@ impl Node {
     /// entries commit only indirectly (section 5.4.2, figure 8).
     pub(crate) fn maybe_commit(&mut self) {
         let State::Leader(leader) = &self.state else { return };
-        let own = if bug::is_enabled(Bug::CountUnsynced) {
-            self.log.last().index
-        } else {
-            self.log.stable()
-        };
+        let own =
+            if Bug::CountUnsynced.is_enabled() { self.log.last().index } else { self.log.stable() };
         let quorum_match = leader.quorum_value(self, own, |p| p.matched);
-        let own_term = bug::is_enabled(Bug::CommitOldTerm)
-            || self.log.term(quorum_match) == Some(self.hard.term);
+        let own_term =
+            Bug::CommitOldTerm.is_enabled() || self.log.term(quorum_match) == Some(self.hard.term);
         if quorum_match > self.commit && own_term {
             let committed_bytes = self.log.bytes_between(self.commit, quorum_match);
             self.commit = quorum_match;

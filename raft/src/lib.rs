@@ -78,7 +78,7 @@ mod status;
 mod transfer;
 mod vote_guard;
 
-pub use bug::{Bug, InternalBug};
+pub use bug::Bug;
 pub use config::Config;
 pub use configuration::Configuration;
 pub use effect::{Effect, Event, HardState, Persist, Refusal, Stored};

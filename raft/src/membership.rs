@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::bug::{self, Bug};
+use crate::bug::Bug;
 use crate::configuration::Configuration;
 use crate::effect::{Effect, Refusal};
 use crate::ids::{Index, MemberId, Sequence, Ticket};
@@ -151,7 +151,7 @@ impl Node {
     fn append_transition(&mut self, target: &Configuration) {
         let current = self.log.configuration().1.clone();
         let mut next = target.clone();
-        if next.voters != current.voters && !bug::is_enabled(Bug::NoJoint) {
+        if next.voters != current.voters && !Bug::NoJoint.is_enabled() {
             next.outgoing.clone_from(&current.voters);
         }
         self.append_configuration(next);
@@ -169,7 +169,7 @@ impl Node {
     pub(crate) fn advance_change(&mut self) {
         let State::Leader(leader) = &self.state else { return };
         let (configured, current) = self.log.configuration().clone();
-        let early = bug::is_enabled(Bug::LeaveJointEarly) && current.is_joint();
+        let early = Bug::LeaveJointEarly.is_enabled() && current.is_joint();
         if (configured > self.commit && !early) || self.commit < leader.first {
             return;
         }

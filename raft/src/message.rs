@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::bug::{self, Bug};
+use crate::bug::Bug;
 use crate::configuration::Configuration;
 use crate::ids::{Index, MemberId, Round, Serial, Term};
 
@@ -25,10 +25,10 @@ impl Position {
     /// (section 5.4.1).
     #[must_use]
     pub fn covers(self, other: Self) -> bool {
-        if bug::is_enabled(Bug::ShortLogElected) {
+        if Bug::ShortLogElected.is_enabled() {
             return true;
         }
-        if bug::is_enabled(Bug::LongestLogElected) {
+        if Bug::LongestLogElected.is_enabled() {
             return self.index >= other.index;
         }
         (self.term, self.index) >= (other.term, other.index)

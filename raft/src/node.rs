@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::bug::{self, Bug};
+use crate::bug::Bug;
 use crate::candidate::Candidate;
 use crate::checkpoint_receiver::CheckpointReceiver;
 use crate::config::Config;
@@ -96,7 +96,7 @@ impl Node {
     pub fn new(config: Config, seed: u64, stored: Stored) -> Result<Self, Error> {
         config.check()?;
         let mut hard = stored.hard;
-        if bug::is_enabled(Bug::ForgetVote) {
+        if Bug::ForgetVote.is_enabled() {
             hard.vote = None;
         }
         let partial = stored.partial.clone();

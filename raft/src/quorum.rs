@@ -3,7 +3,7 @@
 //! Every majority decision goes through [`Voters::quorum_value`], so joint consensus (section 6),
 //! which needs a majority of both the old and the new voters, is implemented once.
 
-use crate::bug::{self, Bug};
+use crate::bug::Bug;
 use crate::configuration::{Configuration, MAX_VOTERS};
 use crate::ids::MemberId;
 
@@ -18,7 +18,7 @@ pub(crate) struct Voters {
 impl Voters {
     pub(crate) fn new(configuration: &Configuration) -> Self {
         let Configuration { mut voters, outgoing, learners } = configuration.clone();
-        if bug::is_enabled(Bug::LearnerCounted) {
+        if Bug::LearnerCounted.is_enabled() {
             voters.extend(learners);
             voters.sort_unstable();
         }
@@ -44,7 +44,7 @@ impl Voters {
     /// there are no voters.
     pub(crate) fn quorum_value<T: Ord + Default + Copy>(&self, value: impl Fn(MemberId) -> T) -> T {
         let new = majority(&self.voters, &value);
-        if self.outgoing.is_empty() || bug::is_enabled(Bug::NewMajorityOnly) {
+        if self.outgoing.is_empty() || Bug::NewMajorityOnly.is_enabled() {
             new
         } else {
             new.min(majority(&self.outgoing, &value))
@@ -67,7 +67,7 @@ fn majority<T: Ord + Default + Copy>(members: &[MemberId], value: impl Fn(Member
     }
     let values = &mut all[..count];
     values.sort_unstable();
-    let half = if bug::is_enabled(Bug::HalfIsMost) { count } else { count.saturating_sub(1) };
+    let half = if Bug::HalfIsMost.is_enabled() { count } else { count.saturating_sub(1) };
     values.get(half / 2).copied().unwrap_or_default()
 }
 

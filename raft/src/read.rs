@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::bug::{self, Bug};
+use crate::bug::Bug;
 use crate::effect::Effect;
 use crate::ids::{Index, MemberId, Round, Sequence, Serial, Ticket};
 use crate::message::{Body, ReadMode};
@@ -43,7 +43,7 @@ struct Batch {
 impl Reads {
     pub(crate) fn add(&mut self, requester: Requester) {
         match &mut self.in_flight {
-            Some(batch) if bug::is_enabled(Bug::ReadJoinsRound) => batch.requesters.push(requester),
+            Some(batch) if Bug::ReadJoinsRound.is_enabled() => batch.requesters.push(requester),
             _ => self.waiting.push(requester),
         }
     }
@@ -64,7 +64,7 @@ impl Reads {
     pub(crate) fn confirm(&mut self, round: Round) -> Option<(Index, Vec<(MemberId, Serial)>)> {
         let Batch { index, requesters, .. } = self
             .in_flight
-            .take_if(|batch| batch.round <= round || bug::is_enabled(Bug::ReadUnproven))?;
+            .take_if(|batch| batch.round <= round || Bug::ReadUnproven.is_enabled())?;
         let mut others = Vec::new();
         for requester in requesters {
             match requester {
@@ -93,7 +93,7 @@ impl Node {
     pub(crate) fn read_at_leader(&mut self, requester: Requester, mode: ReadMode) {
         let lease_valid = self
             .lease_expiry()
-            .is_some_and(|end| self.now < end || bug::is_enabled(Bug::LeaseWithoutEnd));
+            .is_some_and(|end| self.now < end || Bug::LeaseWithoutEnd.is_enabled());
         let use_lease = mode == ReadMode::Lease && lease_valid;
         let (commit, State::Leader(leader)) = (self.commit, &mut self.state) else { return };
         match requester {
@@ -119,7 +119,7 @@ impl Node {
     /// Returns the lease's expiry time, if this leader has a lease and has committed in its term.
     pub(crate) fn lease_expiry(&self) -> Option<Duration> {
         let State::Leader(leader) = &self.state else { return None };
-        let length = if bug::is_enabled(Bug::LongLease) {
+        let length = if Bug::LongLease.is_enabled() {
             self.config.election_max
         } else {
             self.config.lease()
@@ -131,7 +131,7 @@ impl Node {
     pub(crate) fn begin_reads(&mut self) {
         let (commit, sent) = (self.commit, self.clock);
         let State::Leader(leader) = &mut self.state else { return };
-        let commit_known = commit >= leader.first || bug::is_enabled(Bug::ReadBeforeNoop);
+        let commit_known = commit >= leader.first || Bug::ReadBeforeNoop.is_enabled();
         if leader.reads.wants_round() && commit_known {
             let round = leader.begin_round(sent);
             leader.force_heartbeat = true;
@@ -153,7 +153,7 @@ impl Node {
 
     /// Completes the reads whose index the state machine has applied.
     pub(crate) fn release_reads(&mut self) {
-        if !self.outbox.is_done(self.restoring) && !bug::is_enabled(Bug::ReadBeforeRestore) {
+        if !self.outbox.is_done(self.restoring) && !Bug::ReadBeforeRestore.is_enabled() {
             return;
         }
         self.release_follower_reads();

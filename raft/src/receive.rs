@@ -3,7 +3,7 @@
 //! A message with a newer term makes the receiver a follower. A request with an older term is
 //! rejected. The handlers are in the modules of the roles.
 
-use crate::bug::{self, Bug};
+use crate::bug::Bug;
 use crate::effect::{Effect, HardState, Refusal};
 use crate::follower::Follower;
 use crate::ids::{MemberId, Term};
@@ -52,7 +52,7 @@ impl Node {
                 _ => self.become_follower(term, None),
             }
         } else if term < self.hard.term
-            && !(bug::is_enabled(Bug::StaleAnswers) && matches!(body, Body::AppendReply(_)))
+            && !(Bug::StaleAnswers.is_enabled() && matches!(body, Body::AppendReply(_)))
         {
             return self.reject_stale(from, &body);
         }

@@ -12,7 +12,7 @@
 //! A state from the time when the member was the only voter knows no leader to ask, and elects
 //! itself. It halts at the first append that shows the real group to be ahead.
 
-use crate::bug::InternalBug;
+use crate::bug::Bug;
 use crate::configuration::Configuration;
 use crate::effect::HardState;
 use crate::follower::Follower;
@@ -60,7 +60,7 @@ impl Node {
         let has_lost_entries =
             term == self.hard.term && follower.missing.is_some_and(|missing| missing <= matched);
         let can_rebuild = Voters::new(configuration).has_quorum(|id| id != self.config.id);
-        if !has_lost_entries || !can_rebuild || InternalBug::IgnoreRollback.is_enabled() {
+        if !has_lost_entries || !can_rebuild || Bug::IgnoreRollback.is_enabled() {
             return false;
         }
         // An image that includes the memory also restores the incarnation and the RNG. The match

@@ -19,7 +19,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::bug::InternalBug;
+use crate::bug::Bug;
 use crate::config::Config;
 use crate::ids::{MemberId, Term};
 use crate::message::{Body, Message, Position};
@@ -110,8 +110,8 @@ impl VoteGuard {
         let Some(reports) = &self.reports else { return true };
         let has_waited = |timeouts: u32| now >= reports.changed + config.election_max * timeouts;
         let is_complete = voters.others(config.id).all(|voter| reports.reported.contains(&voter));
-        let covers_reports = (term >= reports.term && last.covers(reports.last))
-            || InternalBug::IgnorePeerLogs.is_enabled();
+        let covers_reports =
+            (term >= reports.term && last.covers(reports.last)) || Bug::IgnorePeerLogs.is_enabled();
         (is_complete || has_waited(REPORT_TIMEOUTS))
             && (covers_reports || has_waited(CANDIDATE_TIMEOUTS))
     }

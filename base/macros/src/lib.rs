@@ -1,5 +1,4 @@
-//! Procedural macros, which other crates reach through `world::internal`. They are no part of the
-//! API.
+//! Procedural macros, which other crates reach through `world`.
 
 use proc_macro2::{TokenStream, TokenTree};
 use quote::{ToTokens as _, format_ident, quote};
@@ -39,7 +38,7 @@ pub fn virtual_time(
         #(#attrs)*
         #vis #signature {
             let test = ::std::boxed::Box::pin(async #block);
-            ::world::internal::testing::run_in_virtual_time(#blocks_on_threads, test);
+            ::world::testing::run_in_virtual_time(#blocks_on_threads, test);
         }
     };
     test.into()
@@ -73,7 +72,7 @@ fn expand(function: &ItemFn) -> syn::Result<TokenStream> {
     let scope = is_method.then(|| quote!(Self::));
     let helpers = quote! {
         #[inline(never)]
-        #start { ::world::internal::Compiled::new(#scope #body_name(#(#arguments),*)) }
+        #start { ::world::Compiled::new(#scope #body_name(#(#arguments),*)) }
         #body #block
     };
     let (beside, inside) = if is_method { (Some(helpers), None) } else { (None, Some(helpers)) };

@@ -11,14 +11,9 @@ mod text;
 pub mod waits;
 
 pub use histogram::{Distribution, Histogram};
+pub use recent::Recent;
 pub use snapshot::Snapshot;
 pub use text::CONTENT_TYPE;
-
-/// Items for Plumeria's own crates. They are no part of the API.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::recent::Recent;
-}
 
 use prometheus::core::{Atomic as _, AtomicU64};
 

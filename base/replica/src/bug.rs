@@ -24,8 +24,6 @@ world::seeded_bugs! {
             "recovery does not erase the torn tail of the Raft log",
             Test("tail_with_missing_start_is_erased")
         ),
-    }
-    internal {
         TrustCachedLog(
             "trust-cached-log",
             "a record of the Raft log whose sync has failed counts as durable after a restart",

@@ -53,7 +53,7 @@ impl Client {
     /// After [`Error::Deadline`] the outcome is unknown. The same holds for [`Error::Expired`],
     /// which is returned only if the session ended after an attempt with an unknown outcome.
     /// [`Error::Refused`] comes from the service.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn call(&self, command: Bytes, deadline: Time) -> Result<Bytes, Error> {
         loop {
             let session = self.session(deadline).await?;

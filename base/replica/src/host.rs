@@ -34,7 +34,7 @@ use parking_lot::Mutex;
 use raft::{Configuration, Event, Index, Node, ReadMode};
 use tokio::sync::{oneshot, watch};
 use wire::{Identity, NodeId, Version};
-use world::{Time, World, internal::background};
+use world::{Time, World, background};
 
 use self::{
     driver::Shared,
@@ -45,7 +45,7 @@ use self::{
     state::ReplicatedState,
 };
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     config::{GroupConfig, member},
     error::Error,
     machine::StateMachine,
@@ -145,7 +145,7 @@ impl<M: StateMachine> Host<M> {
         let rebuilding = recovered.stored.hard.rebuilding;
         let mut node =
             Node::new(settings, world.rng().next_u64(), recovered.stored).map_err(refused)?;
-        node.guard_votes(!InternalBug::VotesUnguarded.is_enabled());
+        node.guard_votes(!Bug::VotesUnguarded.is_enabled());
         let shared = Arc::new_cyclic(|weak_self: &Weak<Shared<M>>| {
             let group: Weak<dyn GroupCallbacks> = weak_self.clone();
             Shared {

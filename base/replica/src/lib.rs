@@ -31,7 +31,6 @@ pub mod bug;
 mod client;
 mod config;
 mod error;
-#[doc(hidden)]
 pub mod fuzz;
 mod host;
 mod machine;

@@ -20,7 +20,6 @@ mod progress;
 mod serve;
 
 pub use client::Client;
-pub(crate) use client::Limit;
 pub use extension::{Extended, Extension};
 pub use frame::{FRAME_LIMIT, Message};
 pub use serve::serve;

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use world::{Address, Stream, Time, World, internal::Backoff};
+use world::{Address, Backoff, Stream, Time, World};
 
 use crate::{
     auth::Principal,

@@ -10,7 +10,7 @@ use hyper::{
 };
 use hyper_util::rt::TokioIo;
 use tokio_rustls::TlsAcceptor;
-use world::{Listener, Stream, World, internal::background::Owned};
+use world::{Listener, Stream, World, background::Owned};
 
 use crate::accept::Acceptor;
 

@@ -19,12 +19,9 @@ pub mod bulk;
 mod channel;
 mod connector;
 mod error;
-#[doc(hidden)]
 pub mod fuzz;
 mod http;
 mod identity;
-#[doc(hidden)]
-pub mod internal;
 pub mod pki;
 pub mod rights;
 mod routes;
@@ -35,9 +32,14 @@ pub mod tls;
 mod version;
 
 pub use accept::{Acceptor, Handshake};
+pub use auth::denial::is_revocation;
 pub use channel::{Channel, MESSAGE_LIMIT, channel, channel_to, unary};
 pub use error::{Error, Happened};
+pub use http::{HttpOptions, serve_http};
 pub use identity::{ClusterId, ClusterIdError, Identity, NodeId, Role};
 pub use routes::{ServiceError, peer, principal};
 pub use server::{Server, ServerHandle, check_exposure, listen};
+pub use timing::pause_between_rounds;
+pub use tls::explain::may_be_clock;
+pub use tls::{Detour, detours, relay_to};
 pub use version::{VERSIONS, Version, Versions};

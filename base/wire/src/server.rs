@@ -8,7 +8,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{body::Body, server::NamedService};
 use tower::Service;
-use world::{Address, Listener, Time, World, internal::background};
+use world::{Address, Listener, Time, World, background};
 
 use crate::{
     accept::Acceptor,

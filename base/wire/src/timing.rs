@@ -149,3 +149,10 @@ const _: () = {
         "the server must not end a probe for which the client still waits"
     );
 };
+
+/// The pause before a call that has failed for `elapsed` tries all coordinators again. It grows, so
+/// that many waiting clients leave the coordinators the time for an election.
+#[must_use]
+pub fn pause_between_rounds(elapsed: Duration) -> Duration {
+    (elapsed / 8).clamp(Duration::from_millis(25), Duration::from_millis(500))
+}

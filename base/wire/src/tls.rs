@@ -26,7 +26,9 @@ pub mod testing;
 pub(crate) use client::connect;
 pub use credentials::{CA_FILE, CERTIFICATE_FILE, Credentials, KEY_FILE, Mode, Pems};
 pub(crate) use detour::{suspect_if_slow, suspect_path};
-pub use net::{bootstrap, credentials, deferred, install, is_required, secure};
+pub use net::{
+    Detour, bootstrap, credentials, deferred, detours, install, is_required, relay_to, secure,
+};
 pub(crate) use paths::Route;
 pub(crate) use protocol::read_address;
 pub(crate) use server::{Caller, accept, server_credentials};

@@ -11,6 +11,7 @@ use std::ops::{Deref, DerefMut};
 
 use bytes::Bytes;
 
+pub use self::pool::limit_idle_buffers;
 use self::{
     pool::{POOL, Pool},
     slab::Piece,
@@ -103,6 +104,12 @@ impl Drop for Buffer {
             pool.put(piece);
         }
     }
+}
+
+/// A buffer of at least `length` bytes, and less than twice as many. It is pooled if possible.
+#[must_use]
+pub fn at_least(length: usize) -> Buffer {
+    Buffer::pooled(length.next_power_of_two()).unwrap_or_else(|| Buffer::new(length))
 }
 
 #[cfg(test)]

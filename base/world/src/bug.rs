@@ -1,8 +1,7 @@
 //! Seeded bugs: deliberate faults that show that the tests and simulations can fail.
 //!
 //! A crate declares its bugs in its own `bug.rs` with [`seeded_bugs!`](crate::seeded_bugs), and
-//! guards each faulty branch with `bug::is_enabled(Bug::Name)` or
-//! `InternalBug::Name.is_enabled()`. Without the feature `seeded-bugs`
+//! guards each faulty branch with `Bug::Name.is_enabled()`. Without the feature `seeded-bugs`
 //! that call is the constant `false`, and the compiler removes the branch.
 
 /// Whether this build can enable seeded bugs.
@@ -44,53 +43,31 @@ pub const fn is_seeded(_: &str) -> bool {
     false
 }
 
-/// Declares the seeded bugs of a crate: the enum `Bug`, the `CATALOGUE` and `is_enabled`.
+/// Declares the seeded bugs of a crate: the enum `Bug` and the `CATALOGUE`.
 ///
 /// Each entry is `Variant("name", "description", caught_by)`. The simulator can select the bugs
 /// under `simulated`. Those under `test_only` are selected only through `PLUMERIA_BUG`.
-///
-/// `Bug` is exported and exhaustive, so it cannot gain variants. New bugs go under `internal`. They
-/// form the private enum `InternalBug`, and are selected through `PLUMERIA_BUG` too.
 #[macro_export]
 macro_rules! seeded_bugs {
     (
         simulated { $($simulated:ident $simulated_entry:tt,)* }
         test_only { $($tested:ident $tested_entry:tt,)* }
-        $(internal { $($internal:ident $internal_entry:tt,)+ })?
     ) => {
         $crate::seeded_bugs!(@define $($simulated $simulated_entry)* $($tested $tested_entry)*);
-        $crate::seeded_bugs!(@catalogue $($simulated_entry)* $($tested_entry)* $($($internal_entry)+)?);
-        $($crate::seeded_bugs!(@internal $($internal $internal_entry)+);)?
 
         impl Bug {
             /// The bugs that the simulator can select.
             pub const ALL: [Self; <[Bug]>::len(&[$(Bug::$simulated),*])] = [$(Self::$simulated),*];
         }
     };
-    (@catalogue $(($name:literal, $description:literal, $($caught_by:tt)+))*) => {
-        /// Every seeded bug of this crate: those of [`Bug`] in its order, then the internal ones.
+    (@define $($variant:ident($name:literal, $description:literal, $($caught_by:tt)+))*) => {
+        /// Every seeded bug of this crate, in the order of [`Bug`].
         pub const CATALOGUE: &[$crate::bug::Entry] = &[$($crate::bug::Entry {
             name: $name,
             description: $description,
             caught_by: $crate::bug::CaughtBy::$($caught_by)+,
         }),*];
-    };
-    (@internal $($variant:ident($name:literal, $($rest:tt)+))+) => {
-        /// A seeded bug that this crate does not export.
-        #[derive(Clone, Copy)]
-        pub(crate) enum InternalBug {
-            $($variant,)+
-        }
 
-        impl InternalBug {
-            /// Returns whether this bug is enabled for the process.
-            #[inline]
-            pub(crate) fn is_enabled(self) -> bool {
-                $crate::bug::is_seeded(match self { $(Self::$variant => $name,)+ })
-            }
-        }
-    };
-    (@define $($variant:ident($name:literal, $description:literal, $($caught_by:tt)+))*) => {
         /// A seeded bug of this crate.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Bug {
@@ -121,13 +98,13 @@ macro_rules! seeded_bugs {
             pub fn choose(bug: Option<Self>) {
                 SELECTED.set(bug);
             }
-        }
 
-        /// Returns whether `bug` is enabled for this thread or for the process.
-        #[inline]
-        pub(crate) fn is_enabled(bug: Bug) -> bool {
-            $crate::bug::AVAILABLE
-                && (SELECTED.get() == Some(bug) || $crate::bug::is_seeded(bug.name()))
+            /// Returns whether this bug is enabled for this thread or for the process.
+            #[inline]
+            pub(crate) fn is_enabled(self) -> bool {
+                $crate::bug::AVAILABLE
+                    && (SELECTED.get() == Some(self) || $crate::bug::is_seeded(self.name()))
+            }
         }
     };
 }

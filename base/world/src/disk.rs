@@ -318,9 +318,8 @@ pub trait Disk: Send + Sync {
     fn private(&self) -> Option<Arc<dyn Disk>> {
         None
     }
-    /// No part of the API. A view of this disk on which the files and directories that root creates get
+    /// A view of this disk on which the files and directories that root creates get
     /// the owner of the directory above them. `None` if the disk has no owners.
-    #[doc(hidden)]
     fn keeping_owners(&self) -> Option<Arc<dyn Disk>> {
         None
     }

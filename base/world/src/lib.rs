@@ -5,17 +5,18 @@
 //!
 //! This crate contains no protocol or file-system logic.
 
+pub mod background;
 pub mod buffer;
 pub mod bug;
 pub mod clock;
 pub mod disk;
-#[doc(hidden)]
 pub mod fuzz;
-#[doc(hidden)]
-pub mod internal;
+pub mod hex;
 pub mod mount_table;
 pub mod net;
+pub mod notes;
 pub mod process;
+pub mod procfs;
 pub mod rng;
 pub mod task;
 pub mod testing;
@@ -23,8 +24,9 @@ pub mod watch;
 
 mod backoff;
 mod budget;
-mod procfs;
+mod compiled;
 mod real;
+mod recovery;
 mod result_channel;
 mod test_switches;
 mod until;
@@ -35,9 +37,13 @@ use futures_util::future::BoxFuture;
 
 use crate::result_channel::with_result_channel;
 
+pub use backoff::Backoff;
+pub use budget::Budget;
 pub use bug::is_seeded;
 pub use clock::{Clock, Elapsed, Time, Wall};
+pub use compiled::Compiled;
 pub use disk::{Disk, File, FileKind, Metadata, OpenMode};
+pub use macros::compile_once;
 pub use net::{Address, AddressError, Listener, Net, Stream};
 pub use process::{Command, Exit, Process, Spawn, UserIds};
 pub use real::{
@@ -46,8 +52,15 @@ pub use real::{
     resolve::resolve,
     user::{find_user, peer_groups},
 };
+pub use real::{
+    known_hosts::keep_known_hosts_in,
+    used_files::UsedFiles,
+    user::{group_name, user_name},
+};
+pub use recovery::make_durable;
 pub use rng::Rng;
 pub use task::{Task, Tasks};
+pub use test_switches::{disable_test_switches, test_switch};
 pub use until::Until;
 
 /// The handles through which a daemon uses the operating system. Cheap to clone.
@@ -166,5 +179,12 @@ impl World {
         F: Future<Output = ()> + Send + 'static,
     {
         self.tasks.spawn(name, Box::pin(future))
+    }
+
+    /// The same world, for the files of a node: what root creates there belongs to the directory's owner.
+    #[must_use]
+    pub fn keeping_owners(&self) -> Self {
+        let disk = self.disk.keeping_owners().unwrap_or_else(|| Arc::clone(&self.disk));
+        Self { disk, ..self.clone() }
     }
 }

@@ -51,7 +51,6 @@ impl Mounted {
 
 /// The flags of a mount that a remount can change and that concern the daemon.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct MountFlags {
     /// `ro`.
     pub read_only: bool,
@@ -61,7 +60,6 @@ pub struct MountFlags {
 
 /// A line of the mount table with the fields that [`Mounted`] omits.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Row {
     /// The mount id. Bind mounts share a connection but not an id.
     pub id: u64,
@@ -142,6 +140,13 @@ fn unescape(bytes: &[u8]) -> Vec<u8> {
         }
     }
     plain
+}
+
+/// Whether `task` sees an ID-mapped mount of the FUSE connection `connection`. `None` if it cannot
+/// be inspected.
+#[must_use]
+pub fn has_id_mapped_mount(task: &crate::procfs::Task, connection: u32) -> Option<bool> {
+    Some(has_id_mapped_row(task.text("mountinfo")?.as_bytes(), connection))
 }
 
 #[cfg(test)]

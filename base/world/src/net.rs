@@ -162,8 +162,7 @@ pub trait Net: Send + Sync {
     fn extension(&self) -> Option<&dyn std::any::Any> {
         None
     }
-    /// No part of the API. A network that wraps another one forwards this call.
-    #[doc(hidden)]
+    /// A network that wraps another one forwards this call.
     fn budget(&self) -> Option<&crate::budget::Budget> {
         None
     }

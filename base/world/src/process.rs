@@ -34,7 +34,6 @@ pub struct UserIds {
 /// The description of a child process whose strings may be any bytes, and which may run as another
 /// user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Spawn {
     /// A path, or a name that is looked up in the `PATH` of `environment`.
     pub program: OsString,

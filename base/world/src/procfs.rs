@@ -253,6 +253,12 @@ fn numbered_entries(directory: &Path) -> io::Result<Vec<u32>> {
     Ok(entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect())
 }
 
+/// Identifies this boot of the machine. The text ends with a line break.
+#[must_use]
+pub fn boot_id() -> Option<String> {
+    text("sys/kernel/random/boot_id")
+}
+
 #[cfg(test)]
 mod tests {
     use super::{IdMap, Stat};

@@ -46,7 +46,7 @@ mod tests {
 
     use futures_util::FutureExt as _;
 
-    use crate::{World, internal::testing::DEADLINE};
+    use crate::{World, testing::DEADLINE};
 
     #[tokio::test]
     async fn panic_in_blocking_work_reaches_the_caller() {

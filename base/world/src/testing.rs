@@ -7,7 +7,13 @@ pub(crate) mod net;
 pub(crate) mod rng;
 pub(crate) mod simulate;
 mod threads;
+mod waits;
 
 pub use clock::FakeClock;
 pub use disk::{Call, FaultyDisk, Operation};
+pub use link::{Link, LinkTraffic};
+pub use macros::virtual_time;
 pub use simulate::{simulate, simulate_from};
+pub use waits::{
+    DEADLINE, block_until, eventually, run_in_virtual_time, seeded, sleep, test_world, timeout,
+};

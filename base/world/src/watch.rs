@@ -19,7 +19,6 @@ pub type Ref<'a, T> = RwLockReadGuard<'a, T>;
 /// The other side of the channel was dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the channel is closed")]
-#[non_exhaustive]
 pub struct Closed;
 
 #[derive(Debug)]

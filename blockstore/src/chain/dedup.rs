@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    bug::{self, Bug, InternalBug},
+    bug::Bug,
     disk::Fence,
     ids::{Order, Sequence},
     protocol::{
@@ -19,7 +19,7 @@ const MAX_WRITERS: usize = 4096;
 /// Whether `mutation` needs a record. A barrier changes nothing, so it may be applied twice, and a
 /// purge or a summary is never retried.
 pub(super) fn needs_record(mutation: &Mutation) -> bool {
-    mutation.data().is_some() || InternalBug::RecordSyncs.is_enabled()
+    mutation.data().is_some() || Bug::RecordSyncs.is_enabled()
 }
 
 #[derive(Clone, Default)]
@@ -72,7 +72,7 @@ impl DedupTable {
     /// Looks up a ticket without creating a record.
     pub(crate) fn status(&self, ticket: &Ticket) -> DedupStatus {
         let Some(record) = self.writers.get(&ticket.writer) else { return DedupStatus::New };
-        if bug::is_enabled(Bug::ForgetSequences) {
+        if Bug::ForgetSequences.is_enabled() {
             DedupStatus::New
         } else if ticket.sequence < record.floor {
             DedupStatus::BelowFloor

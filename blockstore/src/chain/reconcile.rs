@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     ids::{BlockId, BlockVersion},
     protocol::{link::ReplicaState, message::Tombstone},
 };
@@ -55,7 +55,7 @@ pub(crate) fn authoritative(states: &[ReplicaState]) -> Vec<usize> {
             .map(|(position, _)| position)
             .collect()
     };
-    if bug::is_enabled(Bug::HighestWins) {
+    if Bug::HighestWins.is_enabled() {
         return (0..states.len()).collect();
     }
     let up_to_date = with_state(&[ReplicaState::Serving, ReplicaState::Leaving]);
@@ -102,7 +102,7 @@ pub(crate) fn plan(states: &[ReplicaState], inventories: &[Inventory]) -> Vec<Tr
                     && version_at(*position, block) != version
             })
             .filter(|position| {
-                states[*position] != ReplicaState::Syncing || !bug::is_enabled(Bug::JoinEmpty)
+                states[*position] != ReplicaState::Syncing || !Bug::JoinEmpty.is_enabled()
             })
             .collect();
         if to.is_empty() {

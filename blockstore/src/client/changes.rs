@@ -9,7 +9,7 @@ use futures_util::future::try_join_all;
 
 use super::{Client, ClientCore, detach::DetachOnDrop, group_state::GroupState};
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     changes::{
         ChangePage, ChangedChunk, ChangedRange, Comparison, Granularity, ListChanges, ListError,
     },
@@ -46,8 +46,13 @@ impl Client {
         ChangeList { client: Arc::clone(self), comparison, remaining, received: Vec::new() }
     }
 
-    /// See [`crate::internal::stored_blocks`] and [`crate::internal::own_blocks`].
-    pub(crate) async fn stored_blocks(
+    /// The ascending ranges of blocks that this client's view stores in the chunk with this number. They
+    /// include every write that was acknowledged before the call. The view may be written meanwhile.
+    /// With `only_own`, they omit the blocks that a snapshot or a clone keeps.
+    ///
+    /// # Errors
+    /// As for [`ChangeList::next`].
+    pub async fn stored_blocks(
         &self,
         chunk: u64,
         only_own: bool,
@@ -77,7 +82,7 @@ impl ChangeList {
                 try_join_all(batch.iter().map(|it| core.list_page(comparison, *it))).await?;
             self.remaining.truncate(start);
             for (hashes, page) in batch.into_iter().zip(pages) {
-                if page.last_hash < hashes.last && !InternalBug::ListOnePage.is_enabled() {
+                if page.last_hash < hashes.last && !Bug::ListOnePage.is_enabled() {
                     self.remaining.push(HashRange { first: page.last_hash + 1, ..hashes });
                 }
                 self.received.extend(page.chunks);

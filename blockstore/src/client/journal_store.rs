@@ -12,7 +12,7 @@ use super::{
     quorum_journal::{Replica, Writer},
 };
 use crate::{
-    bug::{self, Bug, InternalBug},
+    bug::Bug,
     disk::Fence,
     error::Error,
     ids::{ServerId, combine},
@@ -116,7 +116,7 @@ impl ClusterJournals {
         };
         let servers = self.select_servers(select).await?.iter().map(|info| info.server.0).collect();
         let mut replicas = self.replicas(&ReplicaSet { servers, ..set.clone() });
-        if bug::is_enabled(Bug::RecoverFromOneReplica) {
+        if Bug::RecoverFromOneReplica.is_enabled() {
             replicas.truncate(1);
         }
         let mut have_all_answered = true;
@@ -145,7 +145,7 @@ impl ClusterJournals {
             servers,
             recoverer: core.config.session,
         };
-        InternalBug::LoseWithoutConsent.is_enabled()
+        Bug::LoseWithoutConsent.is_enabled()
             || core.map.journal_loss(report, core.deadline()).await == Ok(true)
     }
 }
@@ -244,8 +244,7 @@ impl JournalStore for ClusterJournals {
 
     async fn seal(&self, set: &ReplicaSet) -> Result<Vec<Batch>, Error> {
         let core = &self.core;
-        let needed =
-            if bug::is_enabled(Bug::RecoverFromOneReplica) { 1 } else { set.read_quorum() };
+        let needed = if Bug::RecoverFromOneReplica.is_enabled() { 1 } else { set.read_quorum() };
         let deadline = core.deadline().min(core.world.clock.now() + MAX_SEAL_TIME);
         let mut found = Found::default();
         for round in 0.. {

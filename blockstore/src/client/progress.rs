@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use world::{Time, internal::Budget};
+use world::{Budget, Time};
 
 use super::{
     ClientCore,

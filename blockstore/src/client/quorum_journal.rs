@@ -8,11 +8,11 @@ use std::sync::{
 use async_trait::async_trait;
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use tokio::sync::Semaphore;
-use world::{World, internal::Budget};
+use world::{Budget, World};
 
 use super::detach::DetachOnDrop;
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     error::Error,
     ids::ServerId,
     protocol::{
@@ -103,7 +103,7 @@ impl Writer {
 #[async_trait]
 impl QuorumJournal for Writer {
     async fn append(&self, batch: Batch, copied: u64) -> Result<(), Error> {
-        let needed = if bug::is_enabled(Bug::CommitOnOneReplica) { 1 } else { self.write_quorum };
+        let needed = if Bug::CommitOnOneReplica.is_enabled() { 1 } else { self.write_quorum };
         let bytes = batch.bytes.len() as u64;
         self.execute(JournalOp::Append { batch, copied }, needed).await?;
         self.replicas.first().inspect(|replica| Budget::of(&replica.world).earn(bytes));

@@ -13,7 +13,7 @@ use futures_util::{
     FutureExt as _,
     future::{BoxFuture, ready},
 };
-use world::{Time, internal::Budget};
+use world::{Budget, Time};
 
 use super::{
     ClientCore,
@@ -23,7 +23,7 @@ use super::{
     read_queues::{Place, STRIPE},
 };
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     disk::PAGE,
     error::Error,
     flow::Direction,
@@ -327,11 +327,11 @@ impl ClientCore {
         let (now, price) = (self.world.clock.now(), length.min(Budget::RESERVE));
         self.is_slow(current) && !self.is_slow(next)
             || Budget::of(&self.world).try_spend(now, price)
-            || InternalBug::FreeHedges.is_enabled()
+            || Bug::FreeHedges.is_enabled()
     }
 
     fn hedge_delay(&self, length: u64) -> Duration {
-        if InternalBug::FreeHedges.is_enabled() {
+        if Bug::FreeHedges.is_enabled() {
             return Duration::from_millis(10);
         }
         self.hedging.lock().delay(length)

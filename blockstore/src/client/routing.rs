@@ -8,7 +8,7 @@ use super::{
     group_state::{GroupState, GroupTable, Part},
 };
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     disk::CHUNK,
     error::Error,
     ids::ChainVersion,
@@ -56,7 +56,7 @@ impl ClientCore {
     /// chain gives up its turn at once, so the whole queue would be sent in vain.
     pub(super) fn is_current(&self, state: &GroupState, chain: &Chain) -> bool {
         !Self::is_outdated(&self.map_cache.newest(), state, chain.version)
-            || InternalBug::QueueGoesToOldChain.is_enabled()
+            || Bug::QueueGoesToOldChain.is_enabled()
     }
 
     /// Installs a newer view, and splits the group states if the view has more groups.

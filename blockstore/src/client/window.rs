@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use world::Time;
 
-use crate::{bug::InternalBug, disk::BLOCK, flow::Flow, ids::Group, timing::QUEUE_TIME};
+use crate::{bug::Bug, disk::BLOCK, flow::Flow, ids::Group, timing::QUEUE_TIME};
 
 /// Smaller requests neither wait nor count. On a slow link, large ones shrink to this size.
 pub(super) const MIN_REQUEST: u64 = BLOCK;
@@ -81,7 +81,7 @@ impl State {
     fn admits(&self, group: Group) -> bool {
         self.flight < self.estimate.size
             || !self.groups.contains_key(&group)
-            || InternalBug::UnboundedWindow.is_enabled()
+            || Bug::UnboundedWindow.is_enabled()
     }
 
     fn admit(&mut self, window: &Arc<Window>, group: Group, bytes: u64) -> Admission {

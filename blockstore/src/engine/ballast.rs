@@ -73,3 +73,11 @@ impl Ballast {
         Ok(())
     }
 }
+
+/// Frees the space that the stopped server in `dir` holds back, if its disk is too full for a start.
+///
+/// # Errors
+/// If the disk fails.
+pub fn release_ballast_if_full(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    Ballast::release_if_full(disk, dir)
+}

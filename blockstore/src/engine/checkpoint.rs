@@ -21,7 +21,7 @@ use super::{
     slots::{Placement, RUN_SLOTS},
 };
 use crate::{
-    bug::{self, Bug, InternalBug},
+    bug::Bug,
     disk::{BLOCK, PAGE},
     ids::BlockId,
     protocol::message::checksum,
@@ -257,7 +257,7 @@ impl Checkpointer {
     fn release(&self, slot: Slot) {
         let mut slots = self.core.slots.lock();
         slots.free(slot);
-        if bug::is_enabled(Bug::SlotsGivenEarly) {
+        if Bug::SlotsGivenEarly.is_enabled() {
             slots.release();
         }
     }
@@ -401,9 +401,7 @@ impl<'a> CheckpointWrites<'a> {
             && (is_new && previous.is_some()
                 || (key.id.block..key.id.block + RUN_SLOTS).all(is_written));
         Ok(match previous {
-            _ if is_run && !InternalBug::FillFragmentsFirst.is_enabled() => {
-                Placement::Run(previous)
-            }
+            _ if is_run && !Bug::FillFragmentsFirst.is_enabled() => Placement::Run(previous),
             Some(slot) => Placement::After(slot),
             None => Placement::Anywhere,
         })

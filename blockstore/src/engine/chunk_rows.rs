@@ -20,7 +20,7 @@ use super::{
     rows::Entry,
 };
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     ids::{BlockId, BlockVersion, Volume},
     snapshot::EpochSet,
     store::{
@@ -238,7 +238,7 @@ impl EngineCore {
     /// because a checkpoint moves changes from memory to the index.
     fn keys_in_memory(&self, hashes: HashRange) -> BTreeSet<Key> {
         let mut keys = BTreeSet::new();
-        if !InternalBug::ChunksOmitMemory.is_enabled() {
+        if !Bug::ChunksOmitMemory.is_enabled() {
             for layer in self.state.lock().layers() {
                 keys.extend(layer.blocks.range(Key::span(hashes)).map(|(key, _)| *key));
             }

@@ -76,7 +76,7 @@ impl Committer {
     /// Runs until the engine stops.
     pub(super) fn run(mut self) {
         // A checkpoint frees the buffers of its changes at once, and the next writes need as many.
-        world::internal::buffer::limit_idle_buffers(self.core.config.max_dirty() as usize, 0);
+        world::buffer::limit_idle_buffers(self.core.config.max_dirty() as usize, 0);
         while self.perform(self.core.queue.wait()) {
             if let Some(checkpoint) = self.take_checkpoint() {
                 self.core.world.tasks.blocking(Box::new(checkpoint));

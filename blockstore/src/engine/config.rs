@@ -47,7 +47,7 @@ impl EngineConfig {
     }
 }
 
-/// Further settings of an engine. No part of the API.
+/// Further settings of an engine.
 #[derive(Clone, Debug, Default)]
 pub struct EngineOptions {
     /// The size of the index's cache. By default it follows that of the disk.

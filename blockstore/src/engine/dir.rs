@@ -7,7 +7,7 @@ use std::{
 };
 
 use wire::Version;
-use world::{File, OpenMode, World, internal::UsedFiles};
+use world::{File, OpenMode, UsedFiles, World};
 
 use super::{
     EngineConfig,
@@ -17,7 +17,7 @@ use super::{
     index::Index,
     probe::{self, unusable},
 };
-use crate::bug::{self, Bug};
+use crate::bug::Bug;
 use crate::{
     ids::ServerId,
     store::{SCRUB_REQUIRED, StoreError},
@@ -98,7 +98,6 @@ impl Contents {
 
 /// The owner of a formatted data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct DiskLabel {
     /// The cluster's ID.
     pub cluster: u128,
@@ -255,7 +254,7 @@ impl Dir {
     /// Removes the clean-stop marker, because a crash can lose data from now on.
     pub(crate) fn clear_clean_marker(&self, world: &World) -> Result<(), StoreError> {
         let clean = self.path.join("clean");
-        if world.disk.exists(&clean) && !bug::is_enabled(Bug::CleanMarkStays) {
+        if world.disk.exists(&clean) && !Bug::CleanMarkStays.is_enabled() {
             world.disk.remove(&clean).map_err(|error| unusable(&clean, &error))?;
             world.disk.sync_dir(&self.path).map_err(|error| unusable(&self.path, &error))?;
         }

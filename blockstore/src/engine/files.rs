@@ -17,7 +17,7 @@ use super::{
     handles::{Handle, HandleCache},
     rows::{FIRST_METADATA_UNIT, Slot, UNIT_SLOTS},
 };
-use crate::bug::{self, Bug};
+use crate::bug::Bug;
 use crate::disk::BLOCK;
 
 /// Units per extent file: 1 GiB.
@@ -84,7 +84,7 @@ impl Files {
             .map_or_else(|| dir.with_file_name(METADATA_DIR), |half| half.join(METADATA_DIR));
         world.disk.create_dir_all(dir)?;
         // A killed process may have created a file without syncing the directory.
-        if !bug::is_enabled(Bug::FoundExtentUnsynced) {
+        if !Bug::FoundExtentUnsynced.is_enabled() {
             world.disk.sync_dir(dir)?;
         }
         // A file may have a second descriptor, for direct I/O.
@@ -286,7 +286,7 @@ impl<'a> Writer<'a> {
     pub(super) fn sync(&mut self) -> io::Result<()> {
         (self.cached_bytes, self.direct_bytes) = (0, 0);
         let unsynced = std::mem::take(&mut self.unsynced);
-        if bug::is_enabled(Bug::ExtentsUnsynced) {
+        if Bug::ExtentsUnsynced.is_enabled() {
             return Ok(());
         }
         unsynced.into_values().try_for_each(|file| file.sync())

@@ -25,7 +25,7 @@ use crate::{ids::ServerId, protocol::map_file, store::StoreError};
 pub(super) const RECORD: &str = "fast";
 pub(super) const LABEL: &str = "owner";
 pub(super) const STAMP: &str = "map";
-/// What is in the fast half if there is one, and otherwise in the data directory. No part of the API.
+/// What is in the fast half if there is one, and otherwise in the data directory.
 pub const MOVED: [&str; 6] =
     [METADATA_DIR, "index", "index.damaged", "journal.0", "journal.1", "journals"];
 const LABEL_TITLE: &str = "plumeria fast half\n";
@@ -50,13 +50,13 @@ pub(super) struct Owner {
     pub(super) copy: u128,
 }
 
-/// The half of `server` in a directory that several servers may share. No part of the API.
+/// The half of `server` in a directory that several servers may share.
 #[must_use]
 pub fn half_in(fast: &Path, server: ServerId) -> PathBuf {
     fast.join(format!("block-{server}"))
 }
 
-/// Whether `dir` is the fast half of any server. Blocks. No part of the API.
+/// Whether `dir` is the fast half of any server. Blocks.
 #[must_use]
 pub fn is_half(disk: &dyn Disk, dir: &Path) -> bool {
     let mut title = [0; LABEL_TITLE.len()];
@@ -64,14 +64,14 @@ pub fn is_half(disk: &dyn Disk, dir: &Path) -> bool {
     label.and_then(|it| it.read_exact_at(&mut title, 0)).is_ok() && title == LABEL_TITLE.as_bytes()
 }
 
-/// Where the data directory `dir` has its fast half, if it has one. Blocks. No part of the API.
+/// Where the data directory `dir` has its fast half, if it has one. Blocks.
 #[must_use]
 pub fn recorded_half(disk: &dyn Disk, dir: &Path) -> Option<PathBuf> {
     Some(Record::read(disk, dir).ok()??.path)
 }
 
 /// Says what is wrong if `dir` has a fast half, and that is neither where it was nor at `wanted`.
-/// Blocks. No part of the API.
+/// Blocks.
 #[must_use]
 pub fn missing_half(disk: &dyn Disk, dir: &Path, wanted: Option<&Path>) -> Option<String> {
     Record::read(disk, dir).ok()??.find(disk, wanted).err()

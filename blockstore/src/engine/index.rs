@@ -56,7 +56,6 @@ pub trait Index: Rows + Send + Sync {
     fn write(&self, batch: Batch) -> Result<(), StoreError>;
 
     /// A file of the index that another program has deleted. Blocks.
-    #[doc(hidden)]
     fn find_deleted(&self) -> Option<std::path::PathBuf> {
         None
     }

@@ -7,10 +7,10 @@
 use std::{io, path::Path, sync::Arc};
 
 use bytes::Bytes;
-use world::{File, OpenMode, World, internal::make_durable};
+use world::{File, OpenMode, World, make_durable};
 
 use crate::{
-    bug::{self, Bug, InternalBug},
+    bug::Bug,
     disk::PAGE,
     protocol::message::checksum,
     store::overlay::{DirtyBlock, Key, Layer, PAGE_BYTES, Page},
@@ -130,9 +130,9 @@ impl Journal {
             let named = |error: io::Error| io::Error::new(error.kind(), format!("{name}: {error}"));
             let file = world.disk.open(&dir.join(name), mode).map_err(named)?;
             // Replayed records count as durable.
-            if InternalBug::TrustCachedJournal.is_enabled() {
+            if Bug::TrustCachedJournal.is_enabled() {
                 file.sync().map_err(named)?;
-            } else if !was_clean && !bug::is_enabled(Bug::FoundRecordUnsynced) {
+            } else if !was_clean && !Bug::FoundRecordUnsynced.is_enabled() {
                 make_durable(&*file).map_err(named)?;
             }
             let size = file.size().map_err(named)? / PAGE * PAGE;
@@ -232,7 +232,7 @@ impl Journal {
             buffer.extend_from_slice(&bytes);
         }
         self.write(&buffer, &mut next)?;
-        if !bug::is_enabled(Bug::JournalUnsynced) {
+        if !Bug::JournalUnsynced.is_enabled() {
             self.files[next.file()].file.sync()?;
         }
         (self.next, self.last, self.buffer) = (next, header.bytes, buffer);

@@ -10,7 +10,7 @@ use world::{File, OpenMode, World};
 
 use super::dir::Dir;
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     ids::ServerId,
     protocol::{map_file, message::checksum},
     store::StoreError,
@@ -82,7 +82,7 @@ impl Marks {
         // A server must start on a full disk, so that data can be deleted.
         let marks = Self(world.disk.open(&path, OpenMode::Create).ok());
         if recovered.iter().any(|(log, reached)| marks.read(*log) > Some(*reached))
-            && !InternalBug::IgnoreLostCommits.is_enabled()
+            && !Bug::IgnoreLostCommits.is_enabled()
         {
             let record = dir.map_stamp(world)?.as_deref().and_then(map_file::decode);
             if record.is_none_or(|(_, chains)| chains.has_only_copy(server)) {

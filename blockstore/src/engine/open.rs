@@ -25,7 +25,7 @@ use super::{
     space,
 };
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     store::{StoreError, overlay::Layer},
 };
 
@@ -39,8 +39,7 @@ impl Engine {
         Self::open_with(world, config, &EngineOptions::default())
     }
 
-    /// As [`Self::open`]. No part of the API.
-    #[doc(hidden)]
+    /// As [`Self::open`].
     #[cfg(feature = "engine")]
     pub fn open_with(
         world: &World,
@@ -70,8 +69,7 @@ impl Engine {
         Self::with_options(world, config, &EngineOptions::default(), open_index, mode)
     }
 
-    /// As [`Self::with_index`]. No part of the API.
-    #[doc(hidden)]
+    /// As [`Self::with_index`].
     pub fn with_options(
         world: &World,
         config: EngineConfig,
@@ -154,7 +152,7 @@ impl Engine {
         // Checkpoint even an empty generation: recovery reads only the generation in the index and
         // the next one.
         if journal.generation() != generation
-            && !(older.is_empty() && bug::is_enabled(Bug::EmptyGenerationStays))
+            && !(older.is_empty() && Bug::EmptyGenerationStays.is_enabled())
         {
             checkpointer.schedule(older, journal.generation(), Vec::new());
         }

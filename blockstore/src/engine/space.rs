@@ -34,7 +34,7 @@ fn compaction_room(disk_bytes: u64) -> u64 {
     (disk_bytes / 1024).min(MAX_COMPACTION_BYTES)
 }
 
-/// The space that file data cannot use on a disk of this size. No part of the API.
+/// The space that file data cannot use on a disk of this size.
 #[must_use]
 pub fn reserve_of(disk_bytes: u64) -> u64 {
     compaction_room(disk_bytes).max(MIN_RESERVE)

@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, os::unix::fs::FileExt, path::Path};
 
 use futures_util::FutureExt;
-use world::internal::testing::{block_until, test_world};
+use world::testing::{block_until, test_world};
 
 use super::*;
 use crate::ids::ServerId;

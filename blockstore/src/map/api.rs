@@ -26,7 +26,6 @@ use crate::{
 
 /// What a read replica learns about its volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Publication {
     /// The volume number of the newest published snapshot, if this leader has published one.
     pub snapshot: Option<Volume>,
@@ -424,8 +423,7 @@ pub trait MapService: Send + Sync {
         Err(no_snapshots())
     }
 
-    /// Answers any request that has no method above. This is no part of the API.
-    #[doc(hidden)]
+    /// Answers any request that has no method above.
     async fn call(&self, _request: MapRequest, _deadline: Time) -> Result<MapReply, MapError> {
         Err(needs_upgrade("this request"))
     }

@@ -167,7 +167,7 @@ impl MapClient {
             if !follow && attempts % peers.len() == 0 {
                 self.refresh.notify_one();
                 let now = self.world.clock.now();
-                let pause = now + wire::internal::pause_between_rounds(now.since(started));
+                let pause = now + wire::pause_between_rounds(now.since(started));
                 self.world.clock.sleep_until(pause.min(deadline)).await;
             }
             // The leader's reason to wait says more than a follower's redirect.
@@ -190,7 +190,7 @@ impl MapClient {
     ///
     /// # Errors
     /// When no leader answered.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn view(&self, newer_than: u64, deadline: Time) -> Result<Option<MapView>, MapError> {
         // Any view satisfies version 0, so the reply should be immediate.
         let reply_time = if newer_than == 0 { ReplyTime::Immediate } else { ReplyTime::LongPoll };
@@ -244,7 +244,7 @@ impl MapClient {
     ///
     /// # Errors
     /// When the deadline passed first. The fence may still be recorded.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn fence(&self, session: Fence, deadline: Time) -> Result<(), MapError> {
         self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| async move {
             peer.fence(session, limit).await
@@ -256,7 +256,7 @@ impl MapClient {
     ///
     /// # Errors
     /// When no leader answered.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn reserve(
         &self,
         session: Fence,
@@ -273,7 +273,7 @@ impl MapClient {
     ///
     /// # Errors
     /// When no leader answered, or [`MapError::Refused`] if the change is not allowed.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn change(&self, change: Change, deadline: Time) -> Result<(), MapError> {
         self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| {
             let change = change.clone();
@@ -287,7 +287,7 @@ impl MapClient {
     /// # Errors
     /// When no leader answered, [`MapError::NotYet`] if other servers must return first, or
     /// [`MapError::Refused`] if the change is not allowed.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn configure(&self, setting: Setting, deadline: Time) -> Result<(), MapError> {
         self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| {
             let setting = setting.clone();
@@ -333,7 +333,7 @@ impl MapClient {
     /// # Errors
     /// When no leader answered, [`MapError::NotYet`] if the disk cannot be replaced yet, or
     /// [`MapError::Refused`] if the server is unknown or runs on its disk.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn replace_disk(&self, server: ServerId, deadline: Time) -> Result<(), MapError> {
         self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| async move {
             peer.replace_disk(server, limit).await
@@ -345,7 +345,7 @@ impl MapClient {
     ///
     /// # Errors
     /// When no leader answered.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn status(&self, deadline: Time) -> Result<MapStatus, MapError> {
         self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| async move {
             peer.status(limit).await
@@ -357,7 +357,7 @@ impl MapClient {
     ///
     /// # Errors
     /// When no leader answered, or the map is suspended.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn mark_formatted(&self, deadline: Time) -> Result<(), MapError> {
         self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| async move {
             peer.mark_formatted(limit).await
@@ -369,7 +369,7 @@ impl MapClient {
     ///
     /// # Errors
     /// When no leader answered, or [`MapError::Refused`] if the request is not allowed.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn journal_loss(
         &self,
         request: LossRequest,
@@ -386,7 +386,7 @@ impl MapClient {
     ///
     /// # Errors
     /// When no leader answered.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn catalog(&self, deadline: Time) -> Result<Arc<Catalog>, MapError> {
         self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| async move {
             peer.catalog(limit).await
@@ -415,7 +415,7 @@ impl MapClient {
     ///
     /// # Errors
     /// As [`Self::follow`].
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn publish(
         &self,
         volume: Volume,
@@ -432,7 +432,7 @@ impl MapClient {
     ///
     /// # Errors
     /// When no leader answered, or [`MapError::Refused`] if the leader is older than version 6.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn replicas(
         &self,
         volume: Volume,
@@ -449,7 +449,7 @@ impl MapClient {
     ///
     /// # Errors
     /// When no leader answered, or [`MapError::Refused`] if the change is not allowed.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn snapshot(
         &self,
         volume: Volume,
@@ -467,7 +467,7 @@ impl MapClient {
     ///
     /// # Errors
     /// When no leader answered.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn servers(&self, deadline: Time) -> Result<Vec<ServerInfo>, MapError> {
         self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| async move {
             peer.servers(limit).await

@@ -522,6 +522,12 @@ impl Map {
             absent: self.absent().collect(),
         }
     }
+
+    /// The id of the directory that `server` last registered with.
+    #[must_use]
+    pub fn directory_of(&self, server: ServerId) -> Option<u128> {
+        self.registered_directory(server).ok()?
+    }
 }
 
 impl Server {

@@ -10,7 +10,6 @@ pub const MAX_HELD_SNAPSHOTS: usize = 256;
 
 /// A read replica's periodic report.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ReplicaReport {
     /// Describes the replica to an operator.
     pub client: String,
@@ -30,7 +29,6 @@ impl ReplicaReport {
 
 /// When a read replica of a volume last reported.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ReplicaActivity {
     /// The sender of the latest report, if this leader has received one.
     pub client: Option<String>,

@@ -13,7 +13,7 @@ use super::{
     machine::{DEFAULT_WEIGHT, Map, NO_ADJUSTMENT, NewWeight, Server},
 };
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     disk::{CHUNK, Space},
     ids::ServerId,
     protocol::settings::{ReweightedServer, Reweighting},
@@ -172,7 +172,7 @@ impl<'a> Disks<'a> {
     }
 
     fn capacity(&self, disk: &Disk<'_>) -> f64 {
-        if InternalBug::KeepFillingDisk.is_enabled() {
+        if Bug::KeepFillingDisk.is_enabled() {
             return disk.usage.space.total as f64;
         }
         let Groups { member, joining, left } = disk.groups;

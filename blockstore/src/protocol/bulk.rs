@@ -13,7 +13,6 @@ use wire::{
     Identity, Role,
     auth::{Denied, Principal},
     bulk::{Client, Message},
-    internal::call_patiently,
     rights::MAIN_VOLUME,
 };
 use world::{Address, Time, World};
@@ -194,7 +193,7 @@ impl Remote {
         let message = Message { kind, head: self.head(&header, deadline), body };
         // Each member verifies the page checksums of a write before it applies the write.
         let is_checksummed = matches!(request, Request::Mutate { .. } | Request::Forward { .. });
-        match call_patiently(&self.client, message, deadline, is_checksummed).await {
+        match self.client.call_patiently(message, deadline, is_checksummed).await {
             Ok(reply) => decode_reply(reply.kind, &reply.head, reply.body)
                 .map_err(|malformed| Unanswered(malformed.to_string())),
             Err(error) if error.is_denied() => {
@@ -224,7 +223,7 @@ impl Service for Remote {
     ) -> Result<ExtendedReply, Unanswered> {
         let (head, body) = (self.head(&[], deadline), extended_codec::encode_request(request));
         let message = Message { kind: extended_codec::REQUEST, head, body };
-        match call_patiently(&self.client, message, deadline, false).await {
+        match self.client.call_patiently(message, deadline, false).await {
             Ok(reply) => extended_codec::decode_reply(reply.kind, &reply.head, reply.body)
                 .map_err(|malformed| Unanswered(malformed.to_string())),
             Err(error) if error.is_denied() => Ok(Refusal::Invalid(error.to_string()).into()),

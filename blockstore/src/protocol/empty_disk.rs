@@ -7,7 +7,6 @@ use crate::ids::ServerId;
 
 /// What a block server does if its directory is empty or missing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum EmptyDiskPolicy {
     /// Takes the directory for a new disk, unless the old one may hold the only copy of anything.
     ReplaceIfSafe,
@@ -19,7 +18,6 @@ pub enum EmptyDiskPolicy {
 
 /// A block server's report of a directory that it does not recognize as its own.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct DiskReport {
     /// The server.
     pub server: ServerId,
@@ -35,7 +33,6 @@ pub struct DiskReport {
 
 /// The map's answer to a [`DiskReport`].
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum DiskVerdict {
     /// The server may format the directory if necessary, and register.
     Start,
@@ -60,7 +57,6 @@ impl DiskVerdict {
 
 /// A block server that waits for its disk.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct WaitingServer {
     /// The server.
     pub server: ServerId,

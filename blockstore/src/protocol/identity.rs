@@ -73,7 +73,6 @@ pub struct MapRefusal {
 
 /// Whether the map can be used, and whether its volume may be formatted.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct MapStatus {
     /// The current version. `None` until all coordinators run version 5.
     pub stamp: Option<Stamp>,
@@ -109,13 +108,12 @@ pub struct MapStatus {
     pub fixed_weights: Vec<ServerId>,
     /// What weighing by size would do, until the cluster does that.
     pub reweighting: Option<Reweighting>,
-    /// See [`crate::internal::last_loss`].
-    pub(crate) last_loss: u64,
-    /// No part of the API. Empty from a leader before version 10.
-    #[doc(hidden)]
+    /// The version of the map at the last accepted loss or disaster recovery, or zero. Either may have
+    /// changed the bytes of existing snapshots.
+    pub last_loss: u64,
+    /// Empty from a leader before version 10.
     pub room: Room,
-    /// No part of the API.
-    #[doc(hidden)]
+    /// The servers whose backfills wait for room.
     pub paused_backfills: Vec<PausedBackfill>,
 }
 

@@ -10,7 +10,6 @@ use crate::{
 
 /// A dead session whose last acknowledged commits may be only on servers that are down or lost.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct JournalLoss {
     /// The dead session.
     pub session: Fence,
@@ -32,7 +31,6 @@ impl JournalLoss {
 
 /// A request about a [`JournalLoss`].
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum LossRequest {
     /// A recoverer has read all replicas on running servers, and they are no read quorum.
     Report {

@@ -193,7 +193,6 @@ impl From<Answer> for Checked {
 
 /// An event that a block server reports to the map.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Notice {
     /// The server is about to stop, and still serves. [`Verdict::Accepted`] means that its chains
     /// can continue without the server.

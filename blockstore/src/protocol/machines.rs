@@ -5,7 +5,6 @@ use crate::ids::ServerId;
 
 /// A supervisor's periodic report.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct MachineReport {
     /// The node number of the machine.
     pub machine: u64,
@@ -21,7 +20,6 @@ pub struct MachineReport {
 
 /// A server that its supervisor keeps restarting, or has given up on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ServerFailure {
     /// The node number of its machine.
     pub machine: u64,
@@ -37,7 +35,6 @@ pub struct ServerFailure {
 
 /// The leader's answer to a [`MachineReport`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct MachineStatus {
     /// The machine is in maintenance.
     pub in_maintenance: bool,
@@ -47,7 +44,6 @@ pub struct MachineStatus {
 
 /// A process that was refused, because it runs on a copy of a running block server's directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RefusedClone {
     /// The number of the block server.
     pub server: ServerId,

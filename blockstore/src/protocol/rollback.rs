@@ -6,7 +6,6 @@ use crate::ids::ServerId;
 
 /// A block server that is kept from registering, because its disk is older than the map has recorded.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct RolledBackServer {
     /// The server.
     pub server: ServerId,

@@ -1,7 +1,7 @@
 //! Whether the block servers can hold all copies of the data, and still have their margins free.
 //!
 //! The estimate needs no placement, because the weights follow the free space. A failure domain can
-//! take what its disks hold, but at most one copy of all data. No part of the API.
+//! take what its disks hold, but at most one copy of all data.
 
 use std::{collections::BTreeMap, fmt};
 

@@ -6,7 +6,6 @@ use crate::ids::ServerId;
 
 /// A change of the settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Setting {
     /// From now on, weights follow the sizes of the disks, and groups move off disks that fill up.
     /// A weight other than 100 counts as set by an operator, and stays.
@@ -47,7 +46,6 @@ pub enum Setting {
 /// Limits for each block server, in bytes per second. Zero means unlimited, and `None` leaves the
 /// limit to the configuration files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Rates {
     /// The limit on outgoing backfill traffic.
     pub repair: Option<u64>,
@@ -57,7 +55,6 @@ pub struct Rates {
 
 /// A machine that may be switched off without its data being copied elsewhere.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Maintenance {
     /// The node number of the machine.
     pub machine: u64,
@@ -71,7 +68,6 @@ pub struct Maintenance {
 
 /// An estimate of what [`Setting::WeighBySize`] would do.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Reweighting {
     /// The servers that are up and not draining.
     pub servers: Vec<ReweightedServer>,
@@ -96,7 +92,6 @@ impl Reweighting {
 
 /// One server of a [`Reweighting`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ReweightedServer {
     /// The server's number.
     pub server: ServerId,

@@ -41,7 +41,6 @@ pub struct PlanError(String);
 
 /// A block server of the new map.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct PlannedServer {
     /// The server's number.
     pub server: ServerId,
@@ -57,7 +56,6 @@ pub struct PlannedServer {
 
 /// The layout of the new map, and what is doubtful about it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct Plan {
     /// The servers that have reported.
     pub servers: Vec<PlannedServer>,

@@ -53,7 +53,6 @@ struct Contact {
 
 /// The state of a survey.
 #[derive(Clone, PartialEq, Debug, Default)]
-#[non_exhaustive]
 pub struct Progress {
     /// The reports of the servers that are running.
     pub reports: Vec<Report>,

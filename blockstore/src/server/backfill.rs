@@ -12,11 +12,7 @@ use std::{
 use futures_util::{FutureExt, TryStreamExt, future::try_join_all, stream};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
-use world::{
-    Time,
-    internal::{Backoff, background},
-    watch,
-};
+use world::{Backoff, Time, background, watch};
 
 use super::{
     context::Context,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{context::Context, replica::ChainReplica};
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     changes::{ChangePage, Comparison, ListChanges},
     ids::{Target, Volume},
     protocol::message::Refusal,
@@ -24,7 +24,7 @@ pub(super) async fn list(context: &Context, request: ListChanges) -> Result<Chan
     context.world.fault_point("chain: changes listed").await;
     // A member deletes the blocks of a view only after it has learned that the view or its own
     // membership has ended.
-    if !InternalBug::ListDeletedSnapshot.is_enabled() {
+    if !Bug::ListDeletedSnapshot.is_enabled() {
         find_views(&replica, &request)?;
     }
     // A block that was overwritten and purged during the listing may be missing from it.

@@ -22,7 +22,7 @@ use std::{
 
 use super::{context::Context, replica::ChainReplica, replication::Replication};
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     chain::Phase,
     ids::{ChainVersion, Volume},
     protocol::{
@@ -169,7 +169,7 @@ impl Collector {
             revision: catalog.revision(),
             chunk: Some(chunk.number()),
         });
-        let barrier = (!bug::is_enabled(Bug::PurgeBeforeSync)).then_some(barrier);
+        let barrier = (!Bug::PurgeBeforeSync.is_enabled()).then_some(barrier);
         self.run_step(replica, chain, async || Ok(Vec::from_iter(barrier))).await?;
         self.run_step(replica, chain, async || Ok(as_mutations(chunk, unreferenced))).await?;
         let store = Arc::clone(&self.context.store);

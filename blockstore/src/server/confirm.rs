@@ -23,7 +23,7 @@ use super::{
     replica::ChainReplica,
 };
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     disk::Fence,
     ids::ChainVersion,
     protocol::link::{LinkError, Notice},
@@ -202,7 +202,7 @@ impl FenceConfirmer {
         let is_current = || replica.machine.lock().check_serving(chain).is_ok();
         while is_current()
             && !self.context.lease.is_stopped()
-            && !bug::is_enabled(Bug::ConfirmUnflushed)
+            && !Bug::ConfirmUnflushed.is_enabled()
         {
             let deadline = self.context.world.clock.now() + FLUSH_TIMEOUT;
             if self.members.flush(replica, chain, deadline).await.is_ok() {

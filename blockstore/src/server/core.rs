@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use world::{Task, Time, World, internal::background, watch};
+use world::{Task, Time, World, background, watch};
 
 use super::{
     backfill::Backfills,
@@ -33,7 +33,7 @@ use super::{
     usage_reports,
 };
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     chain::Phase,
     protocol::{
         extended::JournalOp,
@@ -69,7 +69,7 @@ pub(super) struct ServerCore {
 
 /// What the last stop has left in `store`.
 pub(super) fn restart_state(store: &dyn Store) -> RestartState {
-    let has_all_writes = store.was_clean() || bug::is_enabled(Bug::RestartAsInSync);
+    let has_all_writes = store.was_clean() || Bug::RestartAsInSync.is_enabled();
     if has_all_writes && !store.was_clean() {
         RestartState::Unbroken
     } else if store.list(HashRange::ALL, None, 1).is_ok_and(|(blocks, _)| blocks.is_empty()) {

@@ -39,8 +39,7 @@ impl DiskCheck {
         Self { server, dir, policy, fast_half: None }
     }
 
-    /// Also looks for the directory's fast half at `path`. No part of the API.
-    #[doc(hidden)]
+    /// Also looks for the directory's fast half at `path`.
     #[must_use]
     pub fn with_fast_half(self, path: Option<PathBuf>) -> Self {
         Self { fast_half: path, ..self }

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use world::{Time, internal::background};
+use world::{Time, background};
 
 use super::{
     backfill::Backfills,

@@ -20,7 +20,7 @@ use super::{
     sync_latency::SyncLatency,
 };
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     ids::ServerId,
     protocol::{
         extended::{JournalId, JournalOp},
@@ -135,7 +135,7 @@ impl Journals {
                 JournalOp::Seal { from } if is_fenced => return Ok(table.read(id, *from, None)),
                 JournalOp::Seal { .. } => return Err(Refusal::NotReady),
                 JournalOp::Remove => {}
-                _ if is_fenced && !bug::is_enabled(Bug::AppendAfterSeal) => {
+                _ if is_fenced && !Bug::AppendAfterSeal.is_enabled() => {
                     return Err(Refusal::Fenced(id.session));
                 }
                 JournalOp::Open { .. } => {}

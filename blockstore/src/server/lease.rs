@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use world::{Time, World};
 
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     ids::{Incarnation, ServerId},
     protocol::message::{Freshness, Refusal},
 };
@@ -91,6 +91,6 @@ impl Lease {
             Freshness::Bounded(age) => now < state.until + age,
             Freshness::Any => true,
         };
-        if fresh || bug::is_enabled(Bug::IgnoreLease) { Ok(()) } else { Err(Refusal::NotReady) }
+        if fresh || Bug::IgnoreLease.is_enabled() { Ok(()) } else { Err(Refusal::NotReady) }
     }
 }

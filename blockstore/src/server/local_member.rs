@@ -10,7 +10,7 @@ use world::Time;
 
 use super::{backfill_room::BackfillRoom, context::Context, space::SpaceAdmission, stamps::Stamps};
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     chain::Phase,
     disk::BLOCK,
     ids::{BlockId, ChainVersion, Group},
@@ -94,7 +94,7 @@ impl LocalMember {
             scope.push(replica.hashes);
             last = *chain;
         }
-        if !bug::is_enabled(Bug::FlushNothing) {
+        if !Bug::FlushNothing.is_enabled() {
             self.context.store.commit(scope).await.map_err(|error| self.context.refuse(&error))?;
         }
         for (group, chain) in groups {

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
-use world::{Address, Time, internal::background};
+use world::{Address, Time, background};
 
 use super::{context::Context, lease::UNREGISTERED, space::SpaceAdmission, stamps::Stamps};
 use crate::{

@@ -13,7 +13,7 @@ use super::{
     replica::ChainReplica, stamps::Stamps,
 };
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     disk::{CHUNK, SECTOR},
     ids::{BlockId, ChainVersion, Group, Volume, chunk_hash},
     protocol::{
@@ -75,8 +75,7 @@ impl Reads {
         let (dirty, tail) = {
             let machine = replica.machine.lock();
             machine.check_serving(read.chain)?;
-            let is_weak =
-                read.freshness != Freshness::Strong || bug::is_enabled(Bug::ShowUncommitted);
+            let is_weak = read.freshness != Freshness::Strong || Bug::ShowUncommitted.is_enabled();
             if is_weak || machine.is_tail() {
                 (None, None)
             } else {
@@ -170,7 +169,7 @@ impl Reads {
                 Err(missing) => return Err(missing.refusal(read.volume)),
             };
             // A version that was overwritten and purged during the read has been read as zeros.
-            if replica.machine.lock().purges() == purges || bug::is_enabled(Bug::ReadPurgedBlock) {
+            if replica.machine.lock().purges() == purges || Bug::ReadPurgedBlock.is_enabled() {
                 return Ok(found);
             }
         }

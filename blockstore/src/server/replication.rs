@@ -16,7 +16,7 @@ use std::{
 
 use futures_util::{FutureExt, future::join};
 use tokio::sync::Semaphore;
-use world::{Time, internal::Backoff};
+use world::{Backoff, Time};
 
 use self::{
     admit::Origin,
@@ -27,7 +27,7 @@ use super::{
     space::SpaceAdmission, stamps::Stamps, sync_latency::SyncLatency,
 };
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     chain::{Admission, Delivery},
     disk::{CHUNK, Fence},
     ids::{ChainVersion, Group, Order, Sequence, Target, chunk_hash},
@@ -188,7 +188,7 @@ impl Replication {
 
     /// Replicates an ordered mutation to all members, and commits it locally if it is durable.
     async fn replicate(self: Arc<Self>, replica: Arc<ChainReplica>, ordered: OrderedMutation) {
-        if bug::is_enabled(Bug::AnswerBeforeTail) {
+        if Bug::AnswerBeforeTail.is_enabled() {
             replica.machine.lock().acknowledge(ordered.chain, ordered.order);
             replica.waiters_for(ordered.order).notify_waiters();
         }

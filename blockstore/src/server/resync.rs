@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::future::try_join_all;
 use tokio::sync::Semaphore;
-use world::internal::{Backoff, background};
+use world::{Backoff, background};
 
 use super::{
     context::Context,

@@ -18,7 +18,7 @@ use super::{
     sync_latency::{STALL_LATENCY, SyncLatency},
 };
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     ids::ServerId,
     protocol::{
         bulk::PRIORITY_HOP,
@@ -174,7 +174,7 @@ impl PeerProber {
     /// Returns the latency of a peer; `None` if it refuses the probe.
     async fn probe(&self, peer: &Member, is_padded: bool) -> Option<(ServerId, Duration)> {
         let started = self.context.world.clock.now();
-        let is_padded = is_padded && !InternalBug::ProbeWithSmallPackets.is_enabled();
+        let is_padded = is_padded && !Bug::ProbeWithSmallPackets.is_enabled();
         let ping = ServerRequest::Ping { is_padded };
         let deadline = started + STALL_LATENCY;
         let reply = self.peers.call_at_hop(peer, PRIORITY_HOP, ping, deadline);

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use world::Time;
 
 use super::context::Context;
-use crate::bug::InternalBug;
+use crate::bug::Bug;
 
 /// Larger syncs are not timed, because their time depends on the load.
 const MAX_TIMED_BYTES: usize = 64 << 10;
@@ -99,7 +99,7 @@ impl SyncLatency {
     /// The length of a stall, or else the median of the recent syncs. Zero if the disk is idle.
     pub(super) fn current(&self, now: Time) -> Duration {
         let stall = self.stall(now);
-        if stall >= STALL_LATENCY && !InternalBug::TimeOnlyFinishedSyncs.is_enabled() {
+        if stall >= STALL_LATENCY && !Bug::TimeOnlyFinishedSyncs.is_enabled() {
             return stall;
         }
         let samples = &self.0.lock().samples;
@@ -112,7 +112,7 @@ impl SyncLatency {
 
 #[cfg(test)]
 mod tests {
-    use world::internal::testing::{sleep, test_world, virtual_time};
+    use world::testing::{sleep, test_world, virtual_time};
 
     use super::*;
     use crate::{ids::ServerId, testing::MemStore};

@@ -15,7 +15,7 @@ mod snapshots;
 use std::time::Duration;
 
 use harness::{Cluster, VOLUME, pattern};
-use world::internal::testing::virtual_time;
+use world::testing::virtual_time;
 
 use crate::{
     disk::{CHUNK, Fence, PAGE},

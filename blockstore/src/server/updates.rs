@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use world::internal::background;
+use world::background;
 
 use super::{
     backfill::Backfills,

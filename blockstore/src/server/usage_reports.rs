@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use world::{internal::background, watch};
+use world::{background, watch};
 
 use super::{context::Context, map_session::MAP_TIMEOUT};
 use crate::{disk::BLOCK, protocol::link::MapLink};

@@ -11,7 +11,7 @@ use futures_util::future::try_join_all;
 
 use super::{chunk_index, context::Context, members::Members, replica::ChainReplica};
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     chain::{
         Phase,
         judge::{Judgement, judge},
@@ -81,8 +81,7 @@ impl GroupVerifier {
         later.find_map(|replica| {
             let machine = replica.machine.lock();
             let is_member = matches!(machine.phase(), Phase::Serving | Phase::Resyncing);
-            let keeps_blocks =
-                !machine.can_drop_blocks() && !InternalBug::ScrubOnlyAsMember.is_enabled();
+            let keeps_blocks = !machine.can_drop_blocks() && !Bug::ScrubOnlyAsMember.is_enabled();
             let chain = machine.chain().filter(|_| is_member || keeps_blocks)?;
             let serving: Vec<Member> = chain.serving().cloned().collect();
             Some(Self {

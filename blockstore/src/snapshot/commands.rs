@@ -15,7 +15,6 @@ const MAX_NAME_BYTES: usize = 100;
 
 /// A change of one volume or its snapshots.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Command {
     /// Ends the current epoch, and adds an incomplete snapshot in place of any other.
     Begin {

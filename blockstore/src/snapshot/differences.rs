@@ -4,9 +4,9 @@
 use std::cmp::Reverse;
 
 use super::{Catalog, Family, Lineage};
-use crate::{bug::InternalBug, ids::Volume};
+use crate::{bug::Bug, ids::Volume};
 
-/// A set of epochs. No part of the API.
+/// A set of epochs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct EpochSet(Vec<(u32, u32)>);
 
@@ -69,7 +69,7 @@ impl Family<'_> {
                 // What only that view read, it read differently from each of the others.
                 let views = self.views().map(|(_, view)| view);
                 let nearest = views.max_by_key(|it| (it.last_common(ended), Reverse(it.last())));
-                if !InternalBug::ForgetEndedViews.is_enabled() {
+                if !Bug::ForgetEndedViews.is_enabled() {
                     ranges.extend(EpochSet::between(nearest, ended).0);
                 }
             }

@@ -7,7 +7,6 @@ use crate::{disk::BLOCK, ids::Volume};
 
 /// The space of one volume, in whole blocks and counting one copy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct VolumeBytes {
     /// The blocks of the current content.
     pub used: u64,

@@ -10,7 +10,6 @@ const FIRST_MONDAY: i64 = 4 * DAY;
 
 /// The scheduled snapshots of one period.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Series {
     /// One in every 15 minutes.
     QuarterHourly,

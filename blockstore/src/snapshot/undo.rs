@@ -60,13 +60,16 @@ impl History {
 }
 
 impl Catalog {
-    /// See [`crate::internal::undo_limit`].
-    pub(crate) fn undo_limit(&self, volume: Volume) -> u32 {
+    /// How many snapshots for undoing `volume` may have.
+    pub fn undo_limit(&self, volume: Volume) -> u32 {
         self.volumes.get(&volume).map_or(DEFAULT_UNDO_LIMIT, History::undo_limit)
     }
 
-    /// See [`crate::internal::check_undo`].
-    pub(crate) fn check_undo(&self, volume: Volume, now: i64) -> Result<(), NoUndo> {
+    /// Checks that `volume` may get such a snapshot at `now`, in seconds since 1970.
+    ///
+    /// # Errors
+    /// Why it may not.
+    pub fn check_undo(&self, volume: Volume, now: i64) -> Result<(), NoUndo> {
         self.volumes.get(&volume).map_or(Err(NoUndo::NoOthers), |history| history.check_undo(now))
     }
 

@@ -2,7 +2,7 @@
 //! epochs in which a store has the block, in ascending order.
 
 use super::{Family, History, Lineage};
-use crate::bug::{self, Bug};
+use crate::bug::Bug;
 
 /// The epoch of the version that `view` reads.
 pub(crate) fn visible(view: &Lineage, epochs: &[u32]) -> Option<u32> {
@@ -14,9 +14,9 @@ impl Family<'_> {
     /// starts as a copy of another.
     pub(crate) fn unreferenced(self, epochs: &[u32]) -> Vec<u32> {
         let is_seen = |(snapshot, _): &(Option<u32>, &Lineage)| {
-            snapshot.is_none() || !bug::is_enabled(Bug::CollectSnapshotBlocks)
+            snapshot.is_none() || !Bug::CollectSnapshotBlocks.is_enabled()
         };
-        let count = if bug::is_enabled(Bug::CollectCloneBlocks) { 1 } else { usize::MAX };
+        let count = if Bug::CollectCloneBlocks.is_enabled() { 1 } else { usize::MAX };
         let members = self.members().take(count).map(|(_, history)| history);
         let views = members.flat_map(History::views).filter(is_seen);
         let mut read: Vec<u32> = views.filter_map(|(_, view)| visible(view, epochs)).collect();
@@ -36,7 +36,7 @@ impl Family<'_> {
         let hides_nothing = |(position, epoch): &(usize, u32)| {
             let older = &epochs[..*position];
             self.lineage_of(*epoch).is_some_and(|lineage| visible(&lineage, older).is_none())
-                || bug::is_enabled(Bug::PurgeNeededWhiteout)
+                || Bug::PurgeNeededWhiteout.is_enabled()
         };
         epochs.iter().copied().enumerate().filter(hides_nothing).map(|(_, epoch)| epoch).collect()
     }

@@ -16,7 +16,6 @@ pub const MAX_VOLUMES: usize = 1000;
 
 /// A volume that was created or cloned by name.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct NamedVolume {
     /// Unique in the cluster.
     pub name: String,
@@ -36,7 +35,6 @@ pub struct NamedVolume {
 
 /// A change of the named volumes.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum VolumeCommand {
     /// Adds an empty volume. The volume that the command is sent for does not matter.
     Create {

@@ -8,7 +8,7 @@ use super::{
     overlay::PAGE_BYTES,
 };
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     changes::{ChangePage, ChangedChunk, ChangedRange, Granularity},
     disk::{BLOCK, PAGE},
     ids::{BlockId, Volume},
@@ -69,7 +69,7 @@ impl Views {
             }
             let before = self.from.as_ref().and_then(|view| visible(view, &epochs));
             let after = visible(&self.to, &epochs);
-            if before != after && !(before > after && InternalBug::ListOnlyNewer.is_enabled()) {
+            if before != after && !(before > after && Bug::ListOnlyNewer.is_enabled()) {
                 differing.extend(blocks.numbers(stored.chunk).map(|it| (it, [before, after])));
             }
         }
@@ -81,7 +81,7 @@ impl Views {
             };
             match epochs.map(with_pages) {
                 [None, None] => {}
-                [Some(_), None] if InternalBug::ListNoDiscards.is_enabled() => {}
+                [Some(_), None] if Bug::ListNoDiscards.is_enabled() => {}
                 [Some(old), Some(new)] if self.granularity == Granularity::Page => {
                     *work += COMPARISON_WORK;
                     compare(store, old, new, &mut changed)?;

@@ -31,15 +31,14 @@ pub(crate) enum Presence {
     Pages,
 }
 
-/// All versions in one chunk. No part of the API.
+/// All versions in one chunk.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StoredChunk {
     pub(crate) chunk: Blocks,
     pub(crate) epochs: BTreeMap<u32, EpochBlocks>,
 }
 
-/// A store's record of its chunks, including the changes in memory. Every method may block. No part
-/// of the API.
+/// A store's record of its chunks, including the changes in memory. Every method may block.
 pub trait ChunkIndex {
     /// False while the record of an older store is being built. It must not be read until then.
     fn is_complete(&self) -> bool;
@@ -247,4 +246,11 @@ pub(crate) fn compare_with_listing(
         }
     }
     Ok(None)
+}
+
+/// Describes a difference between the rows of the chunks of `store` and a listing of its blocks. Nothing
+/// may change the store meanwhile.
+#[must_use]
+pub fn wrong_chunk_rows(store: &dyn Store, hashes: HashRange) -> Option<String> {
+    compare_with_listing(store, hashes).ok().flatten()
 }

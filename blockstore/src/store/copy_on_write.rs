@@ -12,7 +12,7 @@ use super::{
     overlay::{Key, Layer, Lookup, PAGES},
 };
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     disk::{BLOCK, CHUNK, PAGE},
     ids::{BlockId, BlockVersion, Volume},
     protocol::{
@@ -56,7 +56,7 @@ impl Edit {
         ends.dedup();
         let mut sources = Vec::new();
         for block in ends.into_iter().map(|block| BlockId { volume, block }) {
-            if !covers(first, last, block) && !bug::is_enabled(Bug::SkipCopyOnWrite) {
+            if !covers(first, last, block) && !Bug::SkipCopyOnWrite.is_enabled() {
                 let source = epochs::resolve(store, view, block)?;
                 if source != block && store.has_pages(source)? {
                     sources.push(source);

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use world::{buffer::Buffer, internal::buffer::at_least};
+use world::{buffer::Buffer, buffer::at_least};
 
 use super::{
     ReadResult,

@@ -13,7 +13,7 @@ use blockstore::{
 };
 use bytes::Bytes;
 use futures_util::FutureExt;
-use world::internal::testing::virtual_time;
+use world::testing::virtual_time;
 
 const LONG_TIMEOUT: Duration = Duration::from_secs(10);
 const SHORT_TIMEOUT: Duration = Duration::from_millis(100);

@@ -24,7 +24,7 @@ use bytes::Bytes;
 use wire::{ClusterId, Identity, NodeId, Role, ServerHandle};
 use world::{
     Address, Time, World,
-    internal::testing::{sleep, test_world, virtual_time},
+    testing::{sleep, test_world, virtual_time},
 };
 
 /// How servers are reached.

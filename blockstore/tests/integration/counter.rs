@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use blockstore::{BLOCK, Error, Offset, SECTOR, VirtualDisk};
 use bytes::{Bytes, BytesMut};
 use futures_util::future::{join, join_all};
-use world::internal::testing::virtual_time;
+use world::testing::virtual_time;
 
 use crate::cluster::{Cluster, TIMEOUT, Transport};
 

@@ -24,7 +24,7 @@ use blockstore::{
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
-use world::{Address, Time, World, internal::testing::test_world};
+use world::{Address, Time, World, testing::test_world};
 
 pub(crate) const BITS: GroupBits = GroupBits(3);
 

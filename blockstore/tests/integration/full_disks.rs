@@ -2,7 +2,7 @@
 
 use blockstore::{BLOCK, CHUNK, Durability, Error, Offset, PAGE, VirtualDisk, store::Store as _};
 use bytes::Bytes;
-use world::internal::testing::{eventually, virtual_time};
+use world::testing::{eventually, virtual_time};
 
 use crate::cluster::{Cluster, TIMEOUT, Transport};
 

@@ -13,8 +13,8 @@ use tempfile::TempDir;
 use wire::{ClusterId, Identity, NodeId, Role};
 use world::{
     Address, World,
-    internal::testing::{test_world, virtual_time},
     testing::simulate,
+    testing::{test_world, virtual_time},
 };
 
 /// Longer than the test, because not all servers send heartbeats.

@@ -12,7 +12,7 @@ use blockstore::{
 use bytes::Bytes;
 use world::{
     Time,
-    internal::testing::{eventually, sleep, virtual_time},
+    testing::{eventually, sleep, virtual_time},
 };
 
 use crate::cluster::{Cluster, TIMEOUT, Transport};

@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use blockstore::{
-    BLOCK, CHUNK, Durability, Offset, PAGE, VirtualDisk,
+    BLOCK, CHUNK, Durability, Offset, PAGE, PausedBackfill, VirtualDisk,
     ids::ServerId,
-    internal::PausedBackfill,
     map::{Change, MapError, MapService as _, Setting},
     store::Store as _,
     testing::MemStore,
@@ -13,7 +12,7 @@ use blockstore::{
 use bytes::Bytes;
 use world::{
     Time,
-    internal::testing::{eventually, sleep, virtual_time},
+    testing::{eventually, sleep, virtual_time},
 };
 
 use crate::cluster::{Cluster, TIMEOUT, Transport};

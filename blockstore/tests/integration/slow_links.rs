@@ -10,7 +10,7 @@ use blockstore::{
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use wire::{ClusterId, Identity, NodeId, Role};
-use world::internal::testing::{Link, sleep, virtual_time};
+use world::testing::{Link, sleep, virtual_time};
 
 use crate::cluster::{Cluster, Transport};
 

@@ -21,7 +21,7 @@ pub(crate) async fn run(
 ) -> Outcome {
     let name = default_cluster::locate(request.cluster.cluster.as_deref())?;
     let observer = Observer::new(world, &Client::find(&name)?)?;
-    let summaries = server::internal::acknowledge(&observer, &request.subject, timeout).await?;
+    let summaries = server::acknowledge(&observer, &request.subject, timeout).await?;
     output.json(&json!({ "acknowledged": summaries }));
     for summary in &summaries {
         output.line(&format!("acknowledged: {}", output::printable(summary)));

@@ -12,7 +12,7 @@ mod verify;
 
 use std::time::Duration;
 
-use backup::{Backup, Initialized, Repository, internal};
+use backup::{Backup, Initialized, Repository};
 use backup_service::{cluster_of, failure};
 use client::{failure::Outcome, format_time};
 use serde_json::json;
@@ -78,13 +78,13 @@ async fn init(
 async fn ls(world: &World, request: &List, timeout: Duration, output: Output) -> Outcome {
     let repository = open(world, &request.repository, timeout).await?;
     let listing = list(&repository).await?;
-    let checkpoints = internal::unfinished_backups(&repository).await.map_err(failure)?;
+    let checkpoints = repository.unfinished_backups().await.map_err(failure)?;
     let is_selected =
         |it: &&Backup| request.volume.as_ref().is_none_or(|name| *name == it.summary.volume.name);
     let backups: Vec<&Backup> = listing.backups.iter().filter(is_selected).collect();
     let unfinished: Vec<&Backup> = checkpoints.iter().filter(is_selected).collect();
     output.json(&json!({
-        "upgraded": internal::is_upgraded(&repository),
+        "upgraded": repository.is_upgraded,
         "unfinished": unfinished.iter().map(|backup| describe(backup)).collect::<Vec<_>>(),
         "backups": backups.iter().map(|backup| describe(backup)).collect::<Vec<_>>(),
         "unreadable": listing.unreadable.iter().map(ToString::to_string).collect::<Vec<_>>(),

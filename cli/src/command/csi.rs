@@ -19,8 +19,7 @@ use monitor::Report;
 use mount_service::options::MountOptions;
 use parking_lot::Mutex;
 use runtime::{
-    internal::{Presence, launch},
-    parent,
+    Presence, launch, parent,
     reporting::{self, Endpoints},
 };
 use world::World;

@@ -13,7 +13,7 @@ use client::{
     tls::{self, renewal},
 };
 use nodes::TlsDir;
-use runtime::internal::is_of_other_cluster;
+use runtime::is_of_other_cluster;
 use world::World;
 
 use crate::args::node::DefaultCluster;

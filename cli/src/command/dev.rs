@@ -11,7 +11,7 @@ use std::{
 use client::failure::{Failure, Kind, OrFail as _, Outcome};
 use monitor::HttpServer;
 use mount_service::mountpoint;
-use runtime::{internal::child, parent};
+use runtime::{child, parent};
 use server::{
     dev::{
         S3Login,
@@ -72,12 +72,8 @@ pub(crate) async fn run(world: &World, dev: &Dev, timeout: Duration, output: Out
         let _ = std::fs::remove_file(record);
     }
     let _dashboard = start_dashboard(world, dev, &dir).await?;
-    let _notifier = server::internal::start_notifier(
-        world,
-        &dir.client(),
-        &dir.root,
-        &client::identity::host_name(),
-    );
+    let _notifier =
+        server::start_notifier(world, &dir.client(), &dir.root, &client::identity::host_name());
     let on_ready = || {
         if !parent::is_background() {
             print_summary(

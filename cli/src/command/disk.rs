@@ -185,7 +185,7 @@ impl Context<'_> {
             ));
         }
         let client = Client::find(&self.cluster)?;
-        server::internal::check_replacement(self.world, &client, old.0, new, self.timeout).await?;
+        server::check_replacement(self.world, &client, old.0, new, self.timeout).await?;
         let (new, _) = self.add(new, disks.fast_half(&disk).configured.as_deref()).await?;
         self.remove(old).await?;
         self.output.json(&json!({ "role": "block", "node": new.server.0, "removed": old.0 }));
@@ -203,7 +203,7 @@ impl Context<'_> {
         }
         let progress = DrainProgress::new(world, output);
         let on_step = |step: drain::Step<'_>| progress.show(step);
-        server::internal::remove_disk(world, &client, server.0, timeout, &on_step).await?;
+        server::remove_disk(world, &client, server.0, timeout, &on_step).await?;
         drop(progress);
         datadir::record_server(&self.cluster, server.0, false)?;
         let mut shown = "its disk".to_owned();

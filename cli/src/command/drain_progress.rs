@@ -40,7 +40,6 @@ impl<'a> DrainProgress<'a> {
             Step::Waiting(reason) => print(&format!("waiting: {}", output::printable(reason))),
             Step::RemovedBlockServer(id) => print(&format!("removed block server {id}")),
             Step::RemovedCoordinator(id) => print(&format!("removed coordinator {id}")),
-            _ => {}
         }
     }
 }

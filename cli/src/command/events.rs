@@ -6,9 +6,9 @@ use client::{
     config::Client,
     failure::{Failure, Outcome},
 };
-use monitor::internal::Event;
-use nodes::internal::EventRing;
-use server::{admin, internal::read_events};
+use monitor::Event;
+use nodes::EventRing;
+use server::{admin, read_events};
 use world::World;
 
 use super::default_cluster;

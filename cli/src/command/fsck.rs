@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use backup_service::internal::LossyRestore;
+use backup_service::LossyRestore;
 use client::failure::{Failure, Kind, Outcome};
 use fs::{
     InodeNo,
     check::{Counts, Finding, Report},
 };
-use runtime::internal::snapshots::Target;
+use runtime::snapshots::Target;
 use server::{
+    Check, Checked,
     dev::embedded::Embedded,
-    internal::{Check, Checked},
     repair::{self, Repaired, Step},
     shell::quoted,
 };
@@ -201,6 +201,5 @@ fn print_step(step: Step<'_>, output: Output) {
             let suffix = path.map(|path| format!(" ({})", output::printable(path)));
             format!("repair: {action}{}", suffix.unwrap_or_default())
         }
-        _ => return,
     });
 }

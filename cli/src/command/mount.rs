@@ -12,11 +12,7 @@ use client::{
     failure::{Failure, Kind, OrFail as _, Outcome},
 };
 use mount_service::{Plan, mountpoint, options::MountOptions};
-use runtime::{
-    control,
-    internal::{child, logs},
-    parent,
-};
+use runtime::{child, control, logs, parent};
 use rustix::io::Errno;
 use world::World;
 

@@ -7,7 +7,7 @@ use client::{
 };
 use nodes::NodeDir;
 use serde_json::json;
-use server::internal::{Tested, send_test_message};
+use server::{Tested, send_test_message};
 use world::World;
 
 use super::default_cluster;

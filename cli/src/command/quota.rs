@@ -16,17 +16,11 @@ use client::{
     remote::Remote,
 };
 use fs::{
-    Caller, Fs, InodeNo,
-    internal::{Handle, Links, View, escaped_path},
+    Caller, Fs, Handle, InodeNo, Links, View, escaped_path,
     quota::{Limits, Quota},
 };
 use indicatif::ProgressBar;
-use runtime::{
-    control,
-    internal::{VolumePath, canonicalize},
-    session::ClientIdentity,
-    signals,
-};
+use runtime::{VolumePath, canonicalize, control, session::ClientIdentity, signals};
 use serde_json::{Value, json};
 use world::World;
 

@@ -33,7 +33,7 @@ pub(crate) async fn run(
     | Raft::Add(RaftAdd { node: RaftNode { group, .. }, .. })) = command;
     let client = Client::find(&group.cluster)?;
     if let Raft::Remove(RaftNode { node, .. }) = command {
-        let check = server::internal::check_without_coordinator(world, &client, *node).await;
+        let check = server::check_without_coordinator(world, &client, *node).await;
         check.map_err(|failure| failure.context(format!("cannot remove coordinator {node}")))?;
     }
     let admin = RaftAdmin::new(world, &client, timeout)?;

@@ -151,7 +151,7 @@ async fn drain(world: &World, target: &ServerTarget, timeout: Duration, output: 
             ));
         };
         // A server that goes down meanwhile is not empty.
-        let left = server::internal::groups_left(&row.0);
+        let left = server::groups_left(&row.0);
         last_left.set(left.unwrap_or_else(|| last_left.get().max(row.0.groups)));
         Ok((last_left.get(), backlog_bytes(&servers)))
     };

@@ -5,14 +5,14 @@ mod diff;
 use std::{path::Path, time::Duration};
 
 use blockstore::{
+    DEFAULT_UNDO_LIMIT,
     ids::Volume,
-    internal::{DEFAULT_UNDO_LIMIT, is_undo, undo_limit},
     snapshot::{Catalog, Command, Schedule, Series, Snapshot},
     usage::Usage,
 };
 use client::{Connector, config::Client, failure::Outcome, format_time, remote::Remote};
 use futures_util::future::join_all;
-use runtime::internal::snapshots::Target;
+use runtime::snapshots::Target;
 use serde_json::json;
 use server::{admin, dev::embedded::Embedded, shell::quoted};
 use world::World;
@@ -84,7 +84,7 @@ fn describe(snapshot: &Snapshot) -> serde_json::Value {
         "name": snapshot.name,
         "created": format_time(snapshot.created),
         "period": snapshot.series().map(Series::name),
-        "before_undelete": is_undo(snapshot),
+        "before_undelete": snapshot.is_undo,
         "complete": snapshot.is_complete,
     })
 }
@@ -110,7 +110,7 @@ async fn ls(target: &Target<'_>, list: &List, output: Output) -> Outcome {
         let kind = match it.series() {
             _ if !it.is_complete => "incomplete",
             Some(series) => series.name(),
-            None if is_undo(it) => "before undelete",
+            None if it.is_undo => "before undelete",
             None => "manual",
         };
         let frees = frees(it).map_or("-".to_owned(), output::bytes);
@@ -163,7 +163,7 @@ async fn schedule(connector: &Connector, request: &args::Schedule, output: Outpu
     } else if schedule != current {
         connector.change_catalog(Command::Schedule(schedule)).await?;
     }
-    let old_limit = undo_limit(&catalog, volume);
+    let old_limit = catalog.undo_limit(volume);
     let limit = request.before_undelete.unwrap_or(old_limit);
     if limit != old_limit {
         connector.change_catalog(Command::LimitUndo(limit)).await?;

@@ -10,10 +10,7 @@ use client::{
     failure::{Failure, Kind, Outcome},
 };
 use lockservice::message::Kind as SessionKind;
-use monitor::{
-    ClusterState, Problem, Role, Server, Verdict,
-    internal::{Assessment, Incident},
-};
+use monitor::{Assessment, ClusterState, Incident, Problem, Role, Server, Verdict};
 use runtime::membership::Registration;
 use serde_json::{Value, json};
 use server::admin::{

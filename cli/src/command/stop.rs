@@ -6,7 +6,7 @@ use client::{
     config::Client,
     failure::{Failure, Kind, Outcome},
 };
-use runtime::internal::launch;
+use runtime::launch;
 use rustix::process::Signal;
 use server::{admin, dev::datadir};
 use world::World;

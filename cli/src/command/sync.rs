@@ -9,10 +9,7 @@ use client::{
     failure::{Failure, Kind, OrFail as _, Outcome},
     mount_table,
 };
-use runtime::{
-    control,
-    internal::{acknowledge, write_back},
-};
+use runtime::{acknowledge, control, write_back};
 use rustix::{
     fs::{Mode, OFlags, open, syncfs},
     io::Errno,

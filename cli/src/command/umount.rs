@@ -17,10 +17,7 @@ use mount_service::{
     mountpoint,
     superblock::Superblock,
 };
-use runtime::{
-    control,
-    internal::{launch, write_back},
-};
+use runtime::{control, launch, write_back};
 use world::World;
 
 use crate::{

@@ -13,20 +13,15 @@ use std::{
 };
 
 use client::{
-    Connector,
+    Connector, CurrentState,
     config::Client,
     failure::{Failure, Kind, OrFail as _, Outcome},
-    internal::CurrentState,
     mount_table::{self, MountEntry},
     tls,
 };
-use fs::{
-    InodeNo,
-    internal::{TreeEntry, scan_tree},
-    layout::inode::FileType,
-};
+use fs::{InodeNo, TreeEntry, layout::inode::FileType, scan_tree};
 use indicatif::ProgressBar;
-use runtime::{control, internal::canonicalize, session};
+use runtime::{canonicalize, control, session};
 use rustix::{
     fs::{Access, access},
     io::Errno,
@@ -183,14 +178,14 @@ async fn scan(connector: &Connector, tree: &Tree, tally: &mut Tally, bar: &Progr
 async fn store(
     world: &World,
     client: &Client,
-    tree: &monitor::internal::TreeUsage,
+    tree: &monitor::TreeUsage,
     timeout: Duration,
 ) -> Outcome {
     if wire::tls::credentials(world)
         .is_none_or(|it| it.principal().has_any(wire::rights::OPERATORS))
     {
         let catalog = server::admin::catalog(world, client, timeout)?;
-        nodes::internal::store_usage_report(&catalog, &tree.volume, &serde_json::json!(tree))
+        nodes::store_usage_report(&catalog, &tree.volume, &serde_json::json!(tree))
             .await
             .map_err(|error| Failure::from_error(Kind::Failed, error))?;
     }

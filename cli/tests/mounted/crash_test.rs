@@ -10,7 +10,7 @@ use std::{
 use launcher::{Process, mount_points};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use serde_json::{Value, json};
-use world::internal::procfs::{self, Task};
+use world::procfs::{self, Task};
 
 use crate::{
     harness::{Cluster, describe, program},

@@ -286,7 +286,7 @@ fn folios_are_no_larger_than_the_mount_assumes() {
     let cluster = Cluster::new();
     cluster.start(&[]);
     let metrics = cluster.mount_second_with_metrics("defaults");
-    let is_large = fuse::internal::has_large_folios().to_string();
+    let is_large = fuse::has_large_folios().to_string();
     let arguments = [cluster.text("mnt"), cluster.text("mnt2"), metrics, is_large];
     let output = script("mappings").arg("folio_size").args(arguments).output().unwrap();
     assert!(output.status.success(), "{}", describe(&output));

@@ -8,7 +8,6 @@ use wire::tls::Mode;
 /// The `[tls]` table: this machine's credentials, and whether plain TCP is still in use.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct Tls {
     /// The directory with `ca.pem`, `node.pem` and `node.key`.
     pub dir: PathBuf,

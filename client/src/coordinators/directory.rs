@@ -24,7 +24,6 @@ use crate::config::{Client, Peer};
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The coordinators of one cluster, as far as this process knows them.
-#[non_exhaustive]
 pub struct Directory {
     world: World,
     me: Identity,
@@ -71,7 +70,7 @@ impl Directory {
 
     /// Queries the known coordinators, `hints`, and all members that they report. Queries the seeds
     /// too if that finds no leader. Updates and stores the list.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn survey(&self, hints: Vec<Address>, deadline: Time) -> Survey {
         let known = self.current();
         let mut survey = Survey::new(&known);

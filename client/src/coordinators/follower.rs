@@ -11,7 +11,7 @@ use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use lockservice::{Router, Service};
 use tokio::sync::{Notify, watch};
 use wire::{Identity, Role};
-use world::{Address, Time, World, internal::background::Owned};
+use world::{Address, Time, World, background::Owned};
 
 use super::{
     directory::Directory,
@@ -31,7 +31,6 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const WATCH_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Keeps a [`Directory`] up to date until it is stopped or dropped.
-#[non_exhaustive]
 pub struct Follower {
     directory: Arc<Directory>,
     /// Requests a survey.
@@ -114,13 +113,6 @@ impl Follower {
             }
         });
         receiver
-    }
-}
-
-// Released types keep their trait implementations.
-impl Drop for Follower {
-    fn drop(&mut self) {
-        self.stop();
     }
 }
 

@@ -61,7 +61,7 @@ pub(crate) async fn store(
 ) -> std::io::Result<()> {
     let mut bytes = serde_json::to_vec_pretty(&Contents { cluster, coordinators })?;
     bytes.push(b'\n');
-    let disk = world::internal::keeping_owners(world).disk;
+    let disk = world.keeping_owners().disk;
     let replace = move || {
         let is_own = |old: &[u8]| old.is_empty() || serde_json::from_slice::<Contents>(old).is_ok();
         match disk.read(&file) {
@@ -91,4 +91,22 @@ mod tests {
         super::store(&world, file.clone(), 1, Vec::new()).await.unwrap_err();
         assert_eq!(std::fs::read(&file).unwrap(), b"precious");
     }
+}
+
+/// Gives those of the stored coordinators that are in `moved` their new addresses. Returns whether
+/// that changed any.
+pub async fn move_stored_coordinators(
+    world: &World,
+    client: &Client,
+    moved: &[Peer],
+) -> std::io::Result<bool> {
+    let Some((file, old)) = client.members_file.clone().zip(load(world, client)) else {
+        return Ok(false);
+    };
+    let update = |peer: &Peer| moved.iter().find(|it| it.node == peer.node).unwrap_or(peer).clone();
+    let new: Vec<Peer> = old.iter().map(update).collect();
+    if new == old {
+        return Ok(false);
+    }
+    store(world, file, client.cluster, new).await.map(|()| true)
 }

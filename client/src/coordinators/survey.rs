@@ -15,7 +15,6 @@ use crate::config::{self, Peer};
 
 /// The settings that a coordinator publishes with its status.
 #[derive(Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Settings {
     #[serde(with = "config::duration")]
     lease: Duration,
@@ -30,7 +29,6 @@ impl Settings {
 
 /// The state of the coordinators, as collected by one round of queries.
 #[derive(Default)]
-#[non_exhaustive]
 pub struct Survey {
     /// Where each coordinator replied, or else is expected. Includes former members.
     addresses: BTreeMap<NodeId, Address>,

@@ -8,10 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use fs::{
-    Kind, Node,
-    internal::{Links, Removal},
-};
+use fs::{Kind, Links, Node, Removal};
 use rustix::io::Errno;
 
 use super::{

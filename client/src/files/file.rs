@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use fs::{SetAttributes, SetTime, internal::Handle};
+use fs::{Handle, SetAttributes, SetTime};
 
 use super::{
     metadata::Metadata,

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use fs::{Attributes, Kind, SetAttributes, internal::Links};
+use fs::{Attributes, Kind, Links, SetAttributes};
 use rustix::io::Errno;
 
 use super::{resolve::OrIo as _, session::Client};

@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use fs::{Fs, LockOwner, internal::Handle};
+use fs::{Fs, Handle, LockOwner};
 use rustix::io::Errno;
 use tokio::sync::Mutex;
 

@@ -3,8 +3,7 @@
 use std::{io, path::Path};
 
 use fs::{
-    Kind,
-    internal::{FileError, Handle, Links, Place},
+    FileError, Handle, Kind, Links, Place,
     permissions::{READ, WRITE},
 };
 use rustix::io::Errno;

@@ -135,7 +135,7 @@ impl ClientOptions {
     }
 
     /// Opens the volume of `access`, for a process that has its own identity in the cluster.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn open_access(&self, world: &World, access: &Access) -> Outcome<Client> {
         let connector = self.main_connector(world, access).on_volume(&access.volume).await?;
         let connection = connector.connect().await?;

@@ -2,7 +2,7 @@
 
 use std::{io, os::unix::ffi::OsStrExt as _, path::Path};
 
-use fs::internal::{FileError, FilePath, Handle, Links, Place, Target, View};
+use fs::{FileError, FilePath, Handle, Links, Place, Target, View};
 use rustix::io::Errno;
 
 use super::session::Client;

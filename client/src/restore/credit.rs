@@ -11,7 +11,7 @@ use crate::error::{Context as _, Error};
 const TARGET_CREDIT: u64 = 128 << 20;
 
 #[derive(Default)]
-pub(super) struct Credit(Mutex<blockstore::internal::Credit>);
+pub(super) struct Credit(Mutex<blockstore::Credit>);
 
 impl Credit {
     /// Takes `bytes` from the credit, and renews it first if necessary.

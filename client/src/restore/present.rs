@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, ops::Range, sync::Arc, time::Duration};
 
-use blockstore::{CHUNK, VirtualDisk, client::Client, internal::own_blocks};
+use blockstore::{CHUNK, VirtualDisk, client::Client};
 use world::World;
 
 use crate::{
@@ -80,7 +80,7 @@ impl Present {
         let mut bytes = 0;
         for chunk in ranges.iter().flat_map(touched).collect::<BTreeSet<u64>>() {
             // Servers before 0.6 cannot tell.
-            let Ok(own) = own_blocks(&self.disk, chunk).await else { return u64::MAX };
+            let Ok(own) = self.disk.stored_blocks(chunk, true).await else { return u64::MAX };
             for own in own {
                 let after = &ranges[ranges.partition_point(|it| it.end <= own.offset)..];
                 let overlaps = after.iter().take_while(|it| it.start < own.end());

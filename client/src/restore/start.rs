@@ -4,8 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use blockstore::snapshot::{Command, MAIN_VOLUME, Snapshot, VolumeCommand, published_name};
 use fs::{
+    RestoreEvidence,
     freeze::Freeze,
-    internal::RestoreEvidence,
     layout::{features::LOCK_SUPERBLOCK, restore_record::is_valid_label},
     restore::WriterWatch,
 };
@@ -53,6 +53,13 @@ impl RestoreRequest {
     pub fn overwrite(self, overwrite: bool) -> Self {
         Self { overwrite, ..self }
     }
+
+    /// Makes the restore record `note`. With `is_forced`, it starts even if it was the last one.
+    #[must_use]
+    pub fn with_note(mut self, note: Vec<u8>, is_forced: bool) -> RestoreRequest {
+        (self.note, self.is_forced) = (note, is_forced);
+        self
+    }
 }
 
 /// The result of [`Connector::begin_restore`].
@@ -82,7 +89,7 @@ impl Connector {
     /// # Errors
     /// [`Error::Refused`] if the volume is in use, is of another kind or size, or has data that would
     /// be lost; otherwise the step that failed or timed out.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn begin_restore(&self, request: &RestoreRequest) -> Result<RestoreStart, Error> {
         if !is_valid_label(&request.label) {
             return Err(Error::Refused(format!("{:?} cannot identify a backup", request.label)));

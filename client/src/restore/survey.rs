@@ -67,7 +67,7 @@ impl Survey {
 ///
 /// # Errors
 /// If the cluster is unreachable, or a snapshot was deleted.
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn has_same_files(
     connector: &Connector,
     base: &Snapshot,

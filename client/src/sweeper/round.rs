@@ -9,8 +9,7 @@ use blockstore::{
 };
 use fs::{Fs, InodeNo, dirty_segments, orphans, truncations};
 use lockservice::{
-    Clerk, Locks, clerk,
-    internal::Reports,
+    Clerk, Locks, Reports, clerk,
     message::{Kind, SessionRow},
 };
 use world::watch;
@@ -43,7 +42,7 @@ struct Leftovers {
 
 /// Frees the closed orphans of `task`, and returns the open ones in ascending order. Gives up if
 /// the sender of `running` is dropped before a session is needed.
-#[world::internal::compile_once]
+#[world::compile_once]
 pub(super) async fn run(
     mut connector: Connector,
     task: Task,

@@ -12,7 +12,7 @@ use blockstore::{
 use client::Connector;
 use lockservice::{clerk, message::Kind, testing::LocalLocks};
 use wire::{ClusterId, Identity, NodeId, Role};
-use world::{Address, World, internal::testing::test_world, testing::FakeClock};
+use world::{Address, World, testing::FakeClock, testing::test_world};
 
 const LEASE: Duration = Duration::from_secs(30);
 

@@ -7,7 +7,7 @@ use client::Hooks;
 use fs::{Caller, InodeNo, path};
 use lockservice::Locks as _;
 use parking_lot::Mutex;
-use world::internal::testing::virtual_time;
+use world::testing::virtual_time;
 
 use crate::cluster::Cluster;
 

@@ -10,7 +10,6 @@ use clap::Args;
 
 /// Flags that every command accepts.
 #[derive(Args, Debug, Clone)]
-#[non_exhaustive]
 pub struct GlobalFlags {
     /// Print JSON instead of tables and text.
     #[arg(long, global = true)]
@@ -26,7 +25,6 @@ pub struct GlobalFlags {
 
 /// The arguments of a command that runs one role.
 #[derive(Args, Debug)]
-#[non_exhaustive]
 pub struct Role {
     /// Configuration file. `plumeria dev --processes` writes examples to DIR/run.
     #[arg(long, value_name = "FILE")]

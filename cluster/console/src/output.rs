@@ -21,7 +21,6 @@ static IS_CLOSED: AtomicBool = AtomicBool::new(false);
 
 /// Where and how to print.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct Output {
     /// `--json` is set.
     pub json: bool,

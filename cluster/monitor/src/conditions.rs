@@ -14,7 +14,6 @@ use crate::{
 
 /// The conditions that are observed together with a [`ClusterState`].
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Conditions {
     /// The CLUSTER argument for the commands in remedies, quoted for a shell.
     pub cluster_argument: Option<String>,
@@ -36,38 +35,27 @@ pub struct Conditions {
     pub standbys: BTreeMap<String, BackupAge>,
     /// All other faults.
     pub findings: Vec<Finding>,
-    /// No part of the API.
-    #[doc(hidden)]
+    /// The failures that the cluster can still survive.
     pub margin: Option<Margin>,
-    /// No part of the API. The warnings that the state does not show.
-    #[doc(hidden)]
+    /// The warnings that the state does not show.
     pub warnings: Vec<Warning>,
-    /// No part of the API. Why the handshakes with these servers fail, if a clock may be the cause.
-    #[doc(hidden)]
+    /// Why the handshakes with these servers fail, if a clock may be the cause.
     pub clock_refusals: BTreeMap<(Role, u64), String>,
-    /// No part of the API. The servers that were asked, and have not answered.
-    #[doc(hidden)]
+    /// The servers that were asked, and have not answered.
     pub unanswered: BTreeSet<(Role, u64)>,
-    /// No part of the API. The subjects that the state does not show, such as the records of backups.
-    #[doc(hidden)]
+    /// The subjects that the state does not show, such as the records of backups.
     pub seen_subjects: BTreeSet<String>,
-    /// No part of the API. The device of the fast half of each block server that has one.
-    #[doc(hidden)]
+    /// The device of the fast half of each block server that has one.
     pub fast_devices: BTreeMap<u64, u64>,
-    /// No part of the API. Some records were unreadable.
-    #[doc(hidden)]
+    /// Some records were unreadable.
     pub lacks_records: bool,
-    /// No part of the API. When the overdue certificates expire, by the subjects of their problems.
-    #[doc(hidden)]
+    /// When the overdue certificates expire, by the subjects of their problems.
     pub certificate_expiries: BTreeMap<String, i64>,
-    /// No part of the API. The beginnings of the recorded problems that have not ended.
-    #[doc(hidden)]
+    /// The beginnings of the recorded problems that have not ended.
     pub open: Vec<Event>,
-    /// No part of the API. What operators have acknowledged.
-    #[doc(hidden)]
+    /// What operators have acknowledged.
     pub receipts: Vec<String>,
-    /// No part of the API. The time of the observation, in seconds since 1970.
-    #[doc(hidden)]
+    /// The time of the observation, in seconds since 1970.
     pub time: i64,
 }
 
@@ -88,7 +76,6 @@ impl BackupAge {
 
 /// A node of a secured cluster.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Machine {
     /// The node's number.
     pub node: u64,
@@ -114,7 +101,6 @@ impl Machine {
 
 /// A block server that waits because its disk is empty or missing.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct MissingDisk {
     /// The server's number.
     pub node: u64,
@@ -134,7 +120,6 @@ impl MissingDisk {
 
 /// A dead session whose last syncs may be only on block servers that are down or lost.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct JournalLoss {
     /// The session ID.
     pub session: u64,
@@ -169,15 +154,13 @@ impl Conditions {
         self.machines.iter().find(|machine| machine.has(server))
     }
 
-    /// No part of the API. The name of the machine of `server`, or else the host in its address.
-    #[doc(hidden)]
+    /// The name of the machine of `server`, or else the host in its address.
     #[must_use]
     pub fn place_of(&self, server: &Server) -> String {
         self.machine_of(server).map_or(server.host(), |machine| &machine.name).to_owned()
     }
 
-    /// No part of the API. Whether `server` is up, and has answered.
-    #[doc(hidden)]
+    /// Whether `server` is up, and has answered.
     #[must_use]
     pub fn answers(&self, server: &Server) -> bool {
         server.up && !self.unanswered.contains(&(server.role, server.node))

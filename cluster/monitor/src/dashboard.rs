@@ -31,7 +31,7 @@ use futures_util::future::join;
 use metrics::{Snapshot, catalog};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use world::{Listener, World, internal::background};
+use world::{Listener, World, background};
 
 pub use self::access::{Access, Identity};
 use crate::{

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use world::internal::notes::{Note, Topic};
+use world::notes::{Note, Topic};
 
 use crate::format;
 

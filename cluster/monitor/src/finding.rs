@@ -4,7 +4,6 @@ use crate::report::Role;
 
 /// A fault that the [`crate::ClusterState`] does not show. Times are text.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Finding {
     /// A Raft group has no leader, although others have.
     NoLeader {
@@ -203,7 +202,6 @@ pub enum Finding {
 
 /// What is wrong with a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum DiskFault {
     /// A sync has been in flight for this many seconds.
     Stalled(u64),
@@ -219,7 +217,6 @@ pub enum DiskFault {
 
 /// What is wrong with a network path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum PathFault {
     /// It is broken or slow, and another server relays its connections.
     Relayed,
@@ -231,7 +228,6 @@ pub enum PathFault {
 
 /// The way in which a coordinator lags.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Lag {
     /// It has lost its state or is new, and does not vote until it has caught up.
     Rebuilding,
@@ -243,7 +239,6 @@ pub enum Lag {
 
 /// What is wrong with the backups of a volume, besides their age.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum BackupFault {
     /// This number of backups in the repository are damaged.
     Damaged(u64),

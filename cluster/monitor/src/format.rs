@@ -41,8 +41,7 @@ pub fn time_span(seconds: u64) -> String {
     }
 }
 
-/// No part of the API. For example, `1 volume` or `2 volumes`.
-#[doc(hidden)]
+/// For example, `1 volume` or `2 volumes`.
 #[must_use]
 pub fn count(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })

@@ -11,8 +11,8 @@ use axum::{
 use metrics::Snapshot;
 use tokio_rustls::TlsAcceptor;
 use tower::ServiceExt as _;
-use wire::internal::{HttpOptions, serve_http};
-use world::{Address, Listener, World, internal::background::Owned};
+use wire::{HttpOptions, serve_http};
+use world::{Address, Listener, World, background::Owned};
 
 use crate::report::Report;
 
@@ -24,7 +24,7 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// An HTTP server, which runs until it is dropped.
 pub struct HttpServer {
     url: String,
-    task: Owned,
+    _task: Owned,
 }
 
 impl HttpServer {
@@ -45,20 +45,13 @@ impl HttpServer {
             title_case: false,
         };
         let respond = move |request: Request<_>| router.clone().oneshot(request.map(Body::new));
-        Self { url, task: serve_http(world, listener, options, respond) }
+        Self { url, _task: serve_http(world, listener, options, respond) }
     }
 
     /// The URL of the root page.
     #[must_use]
     pub fn url(&self) -> &str {
         &self.url
-    }
-}
-
-// Released types keep their trait implementations.
-impl Drop for HttpServer {
-    fn drop(&mut self) {
-        self.task.abort();
     }
 }
 

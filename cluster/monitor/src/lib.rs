@@ -12,7 +12,6 @@ mod dashboard;
 mod event;
 mod finding;
 pub mod format;
-#[doc(hidden)]
 pub mod fuzz;
 mod health;
 mod history;
@@ -37,7 +36,9 @@ pub use cluster::{
 };
 pub use conditions::{BackupAge, Conditions, JournalLoss, Machine, MissingDisk};
 pub use dashboard::{Access, Dashboard, Identity};
+pub use event::{Announcement, Ending, Event, Fault, MAX_SUBJECT_BYTES};
 pub use finding::{BackupFault, DiskFault, Finding, Lag, PathFault};
+pub use health::assessment::{Assessment, Incident, receipts};
 pub use health::{Health, Problem, Verdict};
 pub use http::HttpServer;
 pub use load::Load;
@@ -45,16 +46,9 @@ pub use probes::Probes;
 pub use report::{ClientReport, Peer, Report, Reporter, Role};
 pub use sampler::{Overview, Process, Sampler};
 pub use source::Source;
+pub use source::Submission;
+pub use tasks::{Limitation, TaskState, Tasks};
+pub use tracker::{Look, Sightings, Situation, Tracker};
+pub use tree_usage::{Share, TreeUsage};
 pub use usage::{QuotaUsage, Usage, VolumeUsage};
-
-/// Items for Plumeria's own crates. They are no part of the API.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::event::{Announcement, Ending, Event, Fault, MAX_SUBJECT_BYTES};
-    pub use crate::health::assessment::{Assessment, Incident, receipts};
-    pub use crate::source::Submission;
-    pub use crate::tasks::{Limitation, TaskState, Tasks};
-    pub use crate::tracker::{Look, Sightings, Situation, Tracker};
-    pub use crate::tree_usage::{Share, TreeUsage};
-    pub use crate::warning::{Margin, Warning};
-}
+pub use warning::{Margin, Warning};

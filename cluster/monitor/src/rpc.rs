@@ -98,8 +98,7 @@ impl Client {
         Ok(serde_json::from_slice(&self.fetch(deadline).await?).ok())
     }
 
-    /// Fetches the server's background tasks. This is no part of the API.
-    #[doc(hidden)]
+    /// Fetches the server's background tasks.
     pub async fn tasks(&self, deadline: Time) -> Option<Tasks> {
         Tasks::find_in(&serde_json::from_slice(&self.fetch(deadline).await.ok()?).ok()?)
     }

@@ -43,14 +43,12 @@ pub trait Source: Send + Sync {
     async fn report(&self, server: &Server) -> Result<Report, String>;
     /// Lists the running jobs, and after them the recent ones if `finished` is set.
     async fn jobs(&self, cluster: &ClusterState, finished: bool) -> Vec<Job>;
-    /// No part of the API. As [`Source::jobs`] with the finished ones, and who has started each.
-    #[doc(hidden)]
+    /// As [`Source::jobs`] with the finished ones, and who has started each.
     async fn submitted_jobs(&self, cluster: &ClusterState) -> Vec<(Job, Submission)> {
         let jobs = self.jobs(cluster, true).await;
         jobs.into_iter().map(|job| (job, Submission::default())).collect()
     }
-    /// No part of the API. The last `count` events, oldest first; `None` if they are unreadable.
-    #[doc(hidden)]
+    /// The last `count` events, oldest first; `None` if they are unreadable.
     async fn events(&self, _count: usize) -> Option<Vec<Event>> {
         None
     }

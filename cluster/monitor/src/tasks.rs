@@ -8,7 +8,7 @@ use std::{
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use world::{World, internal::background};
+use world::{World, background};
 
 /// The tasks of one process.
 #[derive(Clone, Debug, Serialize, Deserialize)]

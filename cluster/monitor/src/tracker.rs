@@ -16,7 +16,7 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
-use world::{Time, internal::notes::Topic};
+use world::{Time, notes::Topic};
 
 use self::announcer::Announcer;
 pub use self::announcer::Situation;

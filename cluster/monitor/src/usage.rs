@@ -10,7 +10,6 @@ const MAX_EXPORTED_QUOTAS: usize = 4096;
 
 /// The usage of a whole cluster.
 #[derive(Clone, Debug, Default, Serialize)]
-#[non_exhaustive]
 pub struct Usage {
     /// The main volume, then the others by name.
     pub volumes: Vec<VolumeUsage>,
@@ -20,15 +19,13 @@ pub struct Usage {
     pub volumes_with_unknown_quotas: Vec<String>,
     /// The age of the oldest of the figures.
     pub age_seconds: u64,
-    /// The stored reports of `plumeria usage`, each with its age in seconds. No part of the API.
-    #[doc(hidden)]
+    /// The stored reports of `plumeria usage`, each with its age in seconds.
     pub trees: Vec<(TreeUsage, u64)>,
 }
 
 /// The usage of one volume. The sizes count one copy, and are `None` unless all block servers have
 /// measured them.
 #[derive(Clone, Debug, Default, Serialize)]
-#[non_exhaustive]
 pub struct VolumeUsage {
     /// The volume's name.
     pub name: String,
@@ -49,7 +46,6 @@ pub struct VolumeUsage {
 /// The usage of one quota. The JSON form travels between releases, so fields may only be added.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct QuotaUsage {
     /// `/PATH` in the main volume, and `VOLUME:/PATH` in another.
     pub directory: String,

@@ -83,7 +83,7 @@ impl UsageCache {
 #[cfg(test)]
 mod tests {
     use async_trait::async_trait;
-    use world::internal::testing::{sleep, test_world, virtual_time};
+    use world::testing::{sleep, test_world, virtual_time};
 
     use super::*;
     use crate::{ClusterState, Job, Report, Server};

@@ -36,7 +36,6 @@ const SECRET_CHARS: usize = 40;
 
 /// A key with its secret, as stored in `/cluster/s3-keys/VOLUME/ID`.
 #[derive(Clone, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct AccessKey {
     version: u32,
     /// The access key ID.

@@ -6,7 +6,6 @@ use crate::{error::Error, proto, record::disk_of};
 
 /// A disk that a block server has formatted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct UsedDisk {
     /// The ID of the block server.
     pub server: u64,
@@ -25,7 +24,6 @@ impl UsedDisk {
 
 /// The disks of one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Adoption {
     /// The node number.
     pub node: u64,

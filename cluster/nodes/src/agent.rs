@@ -11,10 +11,7 @@ use std::{sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use wire::{pki::ca_fingerprint, tls::Credentials};
-use world::{
-    Address, File, Time, World,
-    internal::{Backoff, background},
-};
+use world::{Address, Backoff, File, Time, World, background};
 
 use crate::{
     ca_record::CaRecord, client::EnrollmentClient, error::Error, proto, record::Machine,
@@ -95,7 +92,7 @@ impl Agent {
     ///
     /// # Errors
     /// As for [`Agent::renew`].
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn refresh(&self, force: bool, deadline: Time) -> Result<(), Error> {
         let cluster = self.credentials.principal().cluster;
         let mut client = EnrollmentClient::new(&self.world, cluster, &[]);

@@ -26,7 +26,6 @@ pub const MAX_BACKUPS_OF_ROLE: usize = 16;
 
 /// A change that a backup makes in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum BackupAction {
     /// Takes the snapshot with this name, unless it exists.
     CreateSnapshot(String),

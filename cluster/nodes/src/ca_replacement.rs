@@ -21,7 +21,6 @@ const RELOAD_TIME: Duration = Duration::from_secs(3);
 
 /// A replacement of the CA during which the previous CA is still trusted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct CaProgress {
     /// When the replacement started, in seconds since 1970.
     pub started_at: i64,

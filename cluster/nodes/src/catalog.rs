@@ -54,7 +54,7 @@ impl Catalog {
     ///
     /// # Errors
     /// If the registry is unreachable or refuses.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn nodes(&self) -> Result<Vec<NodeRecord>, Error> {
         let mut nodes: Vec<NodeRecord> = self.all(NODES).await?;
         nodes.sort_by_key(|record| record.node);
@@ -65,7 +65,7 @@ impl Catalog {
     ///
     /// # Errors
     /// If the registry is unreachable or refuses.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn tokens(&self) -> Result<Vec<TokenRecord>, Error> {
         let mut tokens: Vec<TokenRecord> = self.all(TOKENS).await?;
         tokens.sort_by_key(|record| record.expires_at);
@@ -76,7 +76,7 @@ impl Catalog {
     ///
     /// # Errors
     /// If the registry is unreachable or refuses.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn revoked(&self) -> Result<BTreeSet<u64>, Error> {
         Ok(self.children(REVOKED).await?.iter().filter_map(|name| name.parse().ok()).collect())
     }
@@ -85,7 +85,7 @@ impl Catalog {
     ///
     /// # Errors
     /// If the registry is unreachable or refuses.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn add_token(&self, record: &TokenRecord) -> Result<(), Error> {
         let horizon = self.world.clock.wall().seconds - EXPIRED_TOKEN_RETENTION;
         let tokens = self.tokens().await?;
@@ -105,7 +105,7 @@ impl Catalog {
     ///
     /// # Errors
     /// If the registry is unreachable or refuses.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn revoke_token(&self, id: &str) -> Result<bool, Error> {
         let writer = self.writer().await?;
         let result = writer.delete(TOKENS, id).await;
@@ -117,7 +117,7 @@ impl Catalog {
     ///
     /// # Errors
     /// If the registry is unreachable or refuses.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn revoke(&self, node: u64) -> Result<(), Error> {
         let now = self.world.clock.wall().seconds;
         self.update(REVOKED, &node.to_string(), |since: Option<i64>| Ok(since.unwrap_or(now))).await
@@ -127,7 +127,7 @@ impl Catalog {
     ///
     /// # Errors
     /// If the registry is unreachable or refuses.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn remove(&self, record: &NodeRecord) -> Result<(), Error> {
         self.revoke(record.node).await?;
         let mark = |stored: Option<NodeRecord>| {

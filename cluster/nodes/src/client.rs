@@ -117,7 +117,7 @@ impl EnrollmentClient {
     ///
     /// # Errors
     /// [`Error::Refused`] with the coordinator's reason, or [`Error::Unreachable`] at `deadline`.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn join_adopting(
         &mut self,
         token: &Token,
@@ -168,7 +168,7 @@ impl EnrollmentClient {
     ///
     /// # Errors
     /// [`Error::Refused`] with the coordinator's reason, or [`Error::Unreachable`].
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn admit(&mut self, grant: &Grant, machine: &Machine) -> Result<(), Error> {
         let message =
             proto::AdmitRequest { grant: grant.to_string(), machine: Some(machine.encode()) };
@@ -180,7 +180,7 @@ impl EnrollmentClient {
     ///
     /// # Errors
     /// [`Error::Refused`] with the coordinator's reason, or [`Error::Unreachable`].
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn update_machine(&mut self, machine: &Machine) -> Result<(), Error> {
         let method = |mut stub: Stub, request| async move { stub.update_machine(request).await };
         self.call(machine.encode(), method, RENEW_TIMEOUT, None).await.map(drop)
@@ -191,7 +191,7 @@ impl EnrollmentClient {
     ///
     /// # Errors
     /// [`Error::Refused`] with the coordinator's reason, or [`Error::Unreachable`].
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn access_keys(
         &mut self,
         volume: &str,
@@ -218,7 +218,7 @@ impl EnrollmentClient {
     ///
     /// # Errors
     /// [`Error::Refused`] with the coordinator's reason, or [`Error::Unreachable`].
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn backup(
         &mut self,
         volume: &str,

@@ -60,7 +60,7 @@ impl EventRing {
     ///
     /// # Errors
     /// If the registry is unreachable or refuses.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn after(&self, seen: u64, max: usize) -> Result<Tail, Error> {
         let path = |number: &u64| path_of(EVENTS, &number.to_string());
         let around = [path(&seen)?, path(&seen.saturating_add(1))?];
@@ -98,7 +98,7 @@ impl EventRing {
     ///
     /// # Errors
     /// If the registry is unreachable or refuses.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn writer(&self) -> Result<EventWriter, Error> {
         self.0.writer().await.map(EventWriter)
     }
@@ -112,7 +112,7 @@ impl EventWriter {
     ///
     /// # Errors
     /// If the registry is unreachable or refuses. The event may be stored all the same.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn append(&self, number: u64, event: Vec<u8>) -> Result<bool, Error> {
         if let Some(oldest @ 1..) = number.checked_sub(EventRing::CAPACITY as u64) {
             self.0.delete(EVENTS, &oldest.to_string()).await?;

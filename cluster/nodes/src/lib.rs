@@ -24,7 +24,6 @@ mod catalog;
 mod client;
 mod error;
 mod event_ring;
-#[doc(hidden)]
 pub mod fuzz;
 mod node_dir;
 mod proto;
@@ -46,15 +45,10 @@ pub use ca_replacement::{CaProgress, start_ca_replacement};
 pub use catalog::Catalog;
 pub use client::{Application, EnrollmentClient, Joined};
 pub use error::Error;
+pub use event_ring::{EventRecord, EventRing, EventWriter, Tail};
 pub use node_dir::{NodeDir, NodeSettings};
 pub use record::{ClusterSettings, MAX_DISKS, Machine, NodeRecord, block_id, disk_of, grants_for};
 pub use service::{Enrollment, Membership};
 pub use tls_dir::TlsDir;
 pub use token::{Token, TokenRecord};
-
-/// Items for Plumeria's own crates. They are no part of the API.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::event_ring::{EventRecord, EventRing, EventWriter, Tail};
-    pub use crate::usage_reports::{store_usage_report, usage_reports};
-}
+pub use usage_reports::{store_usage_report, usage_reports};

@@ -77,7 +77,7 @@ impl NodeDir {
     #[must_use]
     pub fn new(world: &World, path: &Path) -> Self {
         Self {
-            world: world::internal::keeping_owners(world),
+            world: world.keeping_owners(),
             plain_disk: Arc::clone(&world.disk),
             path: path.to_owned(),
         }

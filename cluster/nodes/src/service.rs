@@ -15,7 +15,7 @@ use wire::{
     pki::{self, CertificateInfo, SigningRequest},
     tls::Credentials,
 };
-use world::{Address, World, internal::background};
+use world::{Address, World, background};
 
 use crate::{
     adoption::Adoption,

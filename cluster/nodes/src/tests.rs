@@ -15,7 +15,7 @@ use wire::{
 };
 use world::{
     Address, Wall, World,
-    internal::testing::{DEADLINE, test_world, virtual_time},
+    testing::{DEADLINE, test_world, virtual_time},
 };
 
 use crate::{

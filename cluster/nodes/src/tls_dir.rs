@@ -43,7 +43,7 @@ impl TlsDir {
     pub fn new(world: &World, path: &Path) -> Self {
         let world = world.with_private_files();
         let plain_disk = Arc::clone(&world.disk);
-        Self { world: world::internal::keeping_owners(&world), plain_disk, path: path.to_owned() }
+        Self { world: world.keeping_owners(), plain_disk, path: path.to_owned() }
     }
 
     /// The path of the directory.

@@ -123,7 +123,7 @@ impl FromStr for Token {
 }
 
 fn hash_of(secret: &[u8]) -> String {
-    world::internal::hex::encode(digest(&SHA256, secret).as_ref())
+    world::hex::encode(digest(&SHA256, secret).as_ref())
 }
 
 /// The ID of the token with this secret.

@@ -20,7 +20,6 @@ const MAX_VALUE_BYTES: usize = 4096;
 
 /// Why a request failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// The daemon did not answer within this time.
     #[error(
@@ -71,7 +70,6 @@ impl From<Errno> for Error {
 
 /// What a daemon reports about itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Daemon {
     pid: u32,
     pid_namespace: Option<PathBuf>,
@@ -101,7 +99,7 @@ impl Daemon {
 }
 
 fn pid_namespace() -> Option<PathBuf> {
-    world::internal::procfs::Task::own().link("ns/pid")
+    world::procfs::Task::own().link("ns/pid")
 }
 
 /// Asks the daemon of `mountpoint` to describe itself. Does not involve the cluster.

@@ -10,7 +10,6 @@ use client::{
 use world::{Address, World};
 
 /// The addresses of one server.
-#[non_exhaustive]
 pub struct Endpoint {
     /// The address to bind.
     pub listen: Address,

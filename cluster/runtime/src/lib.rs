@@ -23,7 +23,6 @@ pub mod membership;
 pub mod mount_state;
 pub mod parent;
 mod presence;
-#[doc(hidden)]
 mod process;
 pub mod reporting;
 pub mod session;
@@ -31,16 +30,10 @@ pub mod signals;
 mod volume_path;
 mod volume_session;
 
-/// Items for Plumeria's own crates. They are no part of the API.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::control::cluster::{describe_daemon, is_of_other_cluster};
-    pub use crate::control::loss::{acknowledge, write_back};
-    pub use crate::presence::Presence;
-    pub use crate::process::{child, descendants, launch, logs, successor, supervisor};
-    pub use crate::session::slow_sharing::{PATTERNS_KEY, Patterns};
-    pub use crate::volume_path::{
-        VolumePath, canonicalize, canonicalize_existing, shows_whole_volume,
-    };
-    pub use crate::volume_session::{export, reader, snapshots, writer_lock};
-}
+pub use control::cluster::{describe_daemon, is_of_other_cluster};
+pub use control::loss::{acknowledge, write_back};
+pub use presence::Presence;
+pub use process::{child, descendants, launch, logs, successor, supervisor};
+pub use session::slow_sharing::{PATTERNS_KEY, Patterns};
+pub use volume_path::{VolumePath, canonicalize, canonicalize_existing, shows_whole_volume};
+pub use volume_session::{export, reader, snapshots, writer_lock};

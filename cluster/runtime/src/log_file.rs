@@ -41,7 +41,6 @@ fn is_foreign(path: &Path) -> bool {
 }
 
 /// A log that is rotated when it reaches its size limit.
-#[non_exhaustive]
 pub struct RotatingFile {
     /// Opened for appending, so that all writers continue at the start after a truncation.
     file: Mutex<File>,

@@ -54,7 +54,6 @@ pub async fn try_register(
 }
 
 /// A client's entry in the registry.
-#[non_exhaustive]
 pub struct Registration {
     /// The path of the registry node.
     pub node: String,

@@ -5,7 +5,6 @@ use serde::{Deserialize, Serialize};
 
 /// The value of the attribute [`fs::control::STATE`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct MountState {
     /// Whether calls are served.
     #[serde(flatten)]
@@ -16,10 +15,10 @@ pub struct MountState {
     pub lost_files_total: u64,
     /// The latest of those files, newest first.
     pub lost_files: Vec<LostFile>,
-    #[doc(hidden)]
+    /// How it serves readers that it cannot inspect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub read_path: Option<fs::internal::ReadPath>,
-    #[doc(hidden)]
+    pub read_path: Option<fs::ReadPath>,
+    /// The capabilities that its daemon needs and lacks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing_capabilities: Vec<String>,
 }
@@ -27,7 +26,6 @@ pub struct MountState {
 /// Whether a mount serves calls.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "state", rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum Condition {
     /// It does.
     #[default]
@@ -48,7 +46,6 @@ pub enum Condition {
 
 /// A file that has lost something with a session.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct LostFile {
     /// The path from the root of the mount.
     pub path: String,
@@ -76,7 +73,6 @@ impl Condition {
     }
 
     /// Decodes the condition in a mount's report, which omits the length of a wait.
-    #[doc(hidden)]
     #[must_use]
     pub fn of_report(report: &monitor::Report) -> Self {
         let Some(problem) = &report.not_ready else { return Self::Serving };
@@ -90,7 +86,6 @@ impl Condition {
 
 impl MountState {
     /// The risk of [`Self::missing_capabilities`], and its remedy.
-    #[doc(hidden)]
     #[must_use]
     pub fn capability_warning(missing: &[String]) -> Option<(&'static str, String)> {
         let risk = "the daemon lacks capabilities, so programs that it cannot inspect can read zeros \

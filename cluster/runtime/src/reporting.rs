@@ -3,12 +3,12 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use client::failure::{Kind, OrFail as _, Outcome};
-use metrics::{Snapshot, catalog, internal::Recent};
+use metrics::{Recent, Snapshot, catalog};
 use monitor::{Probes, Report, Reporter};
 use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
-use wire::internal::Detour;
-use world::{Address, Time, World, internal::background};
+use wire::Detour;
+use world::{Address, Time, World, background};
 
 /// The release. All crates of the workspace share it.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -39,7 +39,7 @@ pub fn report(
         metrics.set_seconds(&catalog::CERTIFICATE_EXPIRY, certificate.expires_at.seconds as f64);
         metrics.set_seconds(&catalog::CERTIFICATE_RENEWAL, certificate.renew_at().seconds as f64);
     }
-    for (peer, detour) in wire::internal::detours(world).into_iter().take(MAX_DETOURS) {
+    for (peer, detour) in wire::detours(world).into_iter().take(MAX_DETOURS) {
         let metric = match detour {
             Detour::SmallPackets => &catalog::PATH_SMALL_PACKETS,
             Detour::Relay => &catalog::PATH_RELAYED,
@@ -69,7 +69,7 @@ pub fn wall_seconds(world: &World) -> f64 {
 }
 
 fn resident_bytes() -> Option<u64> {
-    Some(world::internal::procfs::Task::own().memory()?.resident)
+    Some(world::procfs::Task::own().memory()?.resident)
 }
 
 /// Makes a reporter of a function.
@@ -84,12 +84,11 @@ pub fn reporter(report: impl Fn() -> Report + Send + Sync + 'static) -> Arc<dyn 
 }
 
 /// The process's `/metrics`, `/livez` and `/readyz`, if it has an address for them.
-#[non_exhaustive]
 pub struct Endpoints(Option<Probes>);
 
 impl Endpoints {
     /// Starts serving. Call this before the role starts, which may wait for other machines.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn start(world: &World, address: Option<&Address>, exposed: bool) -> Outcome<Self> {
         let Some(address) = address else { return Ok(Self(None)) };
         let listener = wire::listen(world, address).await;

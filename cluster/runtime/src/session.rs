@@ -21,10 +21,10 @@ use client::{
 };
 use fs::Fs;
 use lockservice::{Clerk, Locks as _, clerk, message::Kind as SessionKind};
-use monitor::internal::Tasks;
+use monitor::Tasks;
 use parking_lot::Mutex;
 use serde_json::json;
-use world::{Task, World, internal::background};
+use world::{Task, World, background};
 
 use self::{
     client_report::KernelMonitor,
@@ -39,7 +39,6 @@ const MAX_FAILURE_CHARS: usize = 300;
 
 /// Identifies the client that opens a session.
 #[derive(Clone)]
-#[non_exhaustive]
 pub struct ClientIdentity {
     kind: SessionKind,
     /// The session owner. It stays the same across restarts of a mount or worker.
@@ -236,7 +235,7 @@ impl StatusPublisher {
     async fn report_stats(self, clerk: Arc<Clerk>, disk: Arc<dyn VirtualDisk>, fs: Arc<Fs>) {
         let mut warnings = Warnings::default();
         loop {
-            let moving = fs::internal::moving_locks(&fs, client_report::MAX_FILES);
+            let moving = fs.moving_locks(client_report::MAX_FILES);
             let patterns: Patterns = moving.iter().map(|it| (it.ino.0, it.pattern)).collect();
             let (stats, traffic) = (fs.stats(), disk.traffic());
             let requests = traffic.reads + traffic.writes + traffic.flushes + traffic.discards;

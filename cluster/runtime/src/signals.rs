@@ -5,7 +5,6 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Listens for SIGTERM, SIGINT and SIGHUP. A signal that arrives after [`Shutdown::listen`] is
 /// kept until [`Shutdown::requested`] is awaited.
-#[non_exhaustive]
 pub struct Shutdown(Vec<Signal>);
 
 impl Shutdown {
@@ -40,7 +39,5 @@ pub async fn interrupted() -> Outcome {
 /// Whether the process was started with SIGHUP ignored, as `nohup` does.
 fn is_hangup_ignored() -> bool {
     // SIGHUP is signal 1, the lowest bit of the mask.
-    world::internal::procfs::Task::own()
-        .status()
-        .is_some_and(|status| status.mask("SigIgn") & 1 != 0)
+    world::procfs::Task::own().status().is_some_and(|status| status.mask("SigIgn") & 1 != 0)
 }

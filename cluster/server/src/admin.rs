@@ -32,7 +32,7 @@ use client::{
 use wire::{NodeId, Role};
 use world::World;
 
-pub use client::internal::{catalog, current_client};
+pub use client::{catalog, current_client};
 
 pub use self::connect::Connect;
 use self::rows::{CoordinatorRow, ServerRow, SessionRow};

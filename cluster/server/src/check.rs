@@ -12,7 +12,7 @@ use client::{
 };
 use fs::{InodeNo, check::Report};
 use lockservice::Locks;
-use runtime::internal::{reader, snapshots::Target};
+use runtime::{reader, snapshots::Target};
 use world::World;
 
 /// The check of this many inodes takes several seconds on hard disks.
@@ -23,8 +23,11 @@ type StartProgress<'a> = &'a dyn Fn(u64) -> Box<dyn Fn(u64)>;
 
 /// A check of the volume of `client`.
 pub struct Check<'a> {
+    /// The environment.
     pub world: &'a World,
+    /// Names the volume.
     pub client: Client,
+    /// The timeout of each request.
     pub timeout: Duration,
     /// Set if the contents of all files are read too.
     pub read_files: Option<StartProgress<'a>>,
@@ -32,17 +35,21 @@ pub struct Check<'a> {
 
 /// The results of all steps of a check.
 pub struct Checked {
+    /// What the check of the metadata has found.
     pub report: Report,
     /// The files and directories whose metadata is damaged.
     pub damaged_paths: Vec<String>,
     /// The orphans that no mount has open or is freeing. Known only for a live volume.
     pub abandoned: Option<Vec<InodeNo>>,
+    /// Set if all files were read.
     pub contents: Option<Contents>,
 }
 
 /// The result of reading all files.
 pub struct Contents {
+    /// The bytes that were read.
     pub bytes: u64,
+    /// The paths of the files that are unreadable in part.
     pub damaged_files: Vec<String>,
 }
 
@@ -52,7 +59,7 @@ impl Check<'_> {
     pub async fn volume(&self, on_large: &dyn Fn(u64)) -> Outcome<Checked> {
         let check = async |disk: &Arc<dyn VirtualDisk>, locks: &dyn Locks| {
             // The check itself reports an unreadable bitmap.
-            let inodes = fs::internal::inodes_on(&**disk).await.ok();
+            let inodes = fs::inodes_on(&**disk).await.ok();
             inodes.into_iter().filter(|it| *it >= LARGE_VOLUME_INODES).for_each(on_large);
             self.run(disk, Some(locks)).await
         };

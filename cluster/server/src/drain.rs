@@ -1,6 +1,6 @@
 //! Moves the replicas off block servers, and removes the servers.
 
-pub(crate) mod internal;
+pub(crate) mod disks;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,7 +17,7 @@ use client::{
 };
 use world::World;
 
-use self::internal::groups_left;
+use self::disks::groups_left;
 use crate::admin::{self, Connect, is_up};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -27,7 +27,6 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The progress of a removal.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub enum Step<'a> {
     /// The replicas are still being moved.
     Draining {

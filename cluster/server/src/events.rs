@@ -14,8 +14,8 @@ mod settings;
 mod tests;
 pub(crate) mod trial;
 
-use monitor::internal::Event;
-use nodes::internal::EventRing;
+use monitor::Event;
+use nodes::EventRing;
 
 /// The number of the newest event, and the newest `max` of those after `seen`, with their numbers.
 pub async fn read_events(

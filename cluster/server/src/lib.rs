@@ -13,7 +13,6 @@
 )]
 
 pub mod admin;
-#[doc(hidden)]
 mod check;
 pub mod dev;
 pub mod doctor;
@@ -27,21 +26,17 @@ pub mod repair;
 pub mod role;
 pub mod shell;
 
-/// Items for Plumeria's own crates. They are no part of the API.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::admin::acknowledge::acknowledge;
-    pub use crate::admin::observer::{
-        margin::margin_of_map, tasks::background_tasks, warnings::mean_sync_seconds,
-    };
-    pub use crate::admin::remaining::check_without_coordinator;
-    pub use crate::check::{Check, Checked, Contents};
-    pub use crate::drain::internal::{check_replacement, groups_left, remove_disk};
-    pub use crate::events::{
-        notifier::start_notifier,
-        read_events,
-        recorder::Recorder,
-        trial::{Tested, send_test_message},
-    };
-    pub use crate::node::setup::fast::{FastHalf, half_bytes};
-}
+pub use admin::acknowledge::acknowledge;
+pub use admin::observer::{
+    margin::margin_of_map, tasks::background_tasks, warnings::mean_sync_seconds,
+};
+pub use admin::remaining::check_without_coordinator;
+pub use check::{Check, Checked, Contents};
+pub use drain::disks::{check_replacement, groups_left, remove_disk};
+pub use events::{
+    notifier::start_notifier,
+    read_events,
+    recorder::Recorder,
+    trial::{Tested, send_test_message},
+};
+pub use node::setup::fast::{FastHalf, half_bytes};

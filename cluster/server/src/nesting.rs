@@ -5,7 +5,7 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use blockstore::{engine::DiskLabel, internal::is_half};
+use blockstore::{engine::DiskLabel, is_half};
 use client::failure::{Failure, Outcome};
 use world::World;
 

@@ -42,7 +42,6 @@ use crate::role::{block::BlockServer, coordinator};
 
 /// What the operator asks of a recovery.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Options {
     /// Starts from the target's own state, instead of from the block servers alone.
     pub has_survivor: bool,
@@ -85,7 +84,7 @@ struct Recovery<'a> {
 
 /// Recovers the cluster in place of `target`: a coordinator's configuration file, a node directory or
 /// a data directory of `dev`. Ends with [`Kind::Damage`] if data is lost or may be wrong.
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn run(
     world: &World,
     target: &Path,

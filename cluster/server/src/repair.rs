@@ -15,7 +15,7 @@ use fs::{
     mkfs::Root,
     repair::{Action, Exclusion, Plan, TolerantRecovery},
 };
-use lockservice::{Clerk, Locks as _, clerk::NoopHolder, internal::Reports};
+use lockservice::{Clerk, Locks as _, Reports, clerk::NoopHolder};
 use runtime::session::ClientIdentity;
 use serde_json::{Value, json};
 use world::World;
@@ -24,7 +24,6 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// What a repair is doing, or has just done.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub enum Step<'a> {
     /// Waiting for leases of this length to end.
     AwaitingLeases(Duration),
@@ -39,7 +38,6 @@ pub enum Step<'a> {
 }
 
 /// What a repair did.
-#[non_exhaustive]
 pub struct Repaired {
     /// The check after the repair.
     pub report: Report,
@@ -59,7 +57,7 @@ struct Repair<'a> {
 }
 
 /// Repairs the volume of `client`. With `has_own_servers`, waits for the leases of killed clients.
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn run(
     world: &World,
     client: &Client,
@@ -81,7 +79,7 @@ pub async fn run(
             .await;
         if sessions.is_ok_and(|all| all.iter().any(|it| !it.live)) {
             let volume = connector.volume().handle;
-            client::internal::require_room_for_snapshot(&*connector.catalog().await?, volume)?;
+            client::require_room_for_snapshot(&*connector.catalog().await?, volume)?;
         }
         let (clerk, disk) = connector.open_tool().await?;
         clerk

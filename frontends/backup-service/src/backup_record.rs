@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use backup::internal::Point;
+use backup::Point;
 use serde::{Deserialize, Serialize};
 
 /// The record of one volume in one repository. Times are in seconds since 1970.

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, time::Duration};
 use blockstore::snapshot::{Command, Snapshot};
 use client::failure::{Failure, Kind, Outcome};
 use nodes::{BackupAction, EnrollmentClient, MAX_BACKUPS_OF_ROLE, is_backup_snapshot};
-use runtime::internal::{snapshots::Target, writer_lock::Claim};
+use runtime::{snapshots::Target, writer_lock::Claim};
 use serde_json::Value;
 use wire::{ClusterId, auth::GrantKind};
 use world::Address;
@@ -74,7 +74,7 @@ impl<'a> BackupSource<'a> {
     }
 
     fn catalog(&self) -> Outcome<nodes::Catalog> {
-        client::internal::catalog(self.target.world, &self.target.client, self.target.timeout)
+        client::catalog(self.target.world, &self.target.client, self.target.timeout)
     }
 
     /// Everyone is an admin of a plain cluster.
@@ -85,8 +85,7 @@ impl<'a> BackupSource<'a> {
 
     async fn delegate(&self, action: BackupAction) -> Outcome {
         let Target { world, client, timeout, .. } = self.target;
-        let coordinators =
-            client::internal::current_client(world, client, *timeout).await?.coordinators;
+        let coordinators = client::current_client(world, client, *timeout).await?.coordinators;
         let addresses: Vec<Address> = coordinators.into_iter().map(|peer| peer.address).collect();
         let mut enrollment = EnrollmentClient::new(world, ClusterId(client.cluster), &addresses);
         // A snapshot opens a session, checks the chains, and stops the writers.

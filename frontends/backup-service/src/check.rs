@@ -1,6 +1,6 @@
 //! Looks at the files in a backup: which of them damage affects, and whether they pass `fsck`.
 
-use backup::{Backup, Damage, Repository, internal::Losses};
+use backup::{Backup, Damage, Losses, Repository};
 use client::failure::{Kind, OrFail as _, Outcome};
 use fs::check::Report;
 
@@ -8,7 +8,6 @@ use super::{failure, losses::losses_in};
 
 /// The files that cannot be read from a backup.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct DamagedFiles {
     /// The paths. If a directory is among them, anything below it may be lost too.
     pub paths: Vec<String>,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use backup::{Created, Meter, Place, Repository};
 use blockstore::snapshot::Snapshot;
 use client::failure::{Kind, Outcome};
-use runtime::{internal::snapshots::Target, signals::Shutdown};
+use runtime::{signals::Shutdown, snapshots::Target};
 
 use self::run::{Run, Site};
 use super::record::Recorder;
@@ -15,7 +15,6 @@ use crate::backup_source::BackupSource;
 
 /// How a backup is made.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Options {
     /// Back up this snapshot, instead of taking one.
     pub snapshot: Option<String>,
@@ -35,7 +34,7 @@ pub async fn record_unopened(target: &Target<'_>, place: &Place, options: &Optio
 }
 
 /// Backs up the volume of `target` to `repository`, which is at `place`.
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn create(
     target: &Target<'_>,
     place: &Place,

@@ -4,16 +4,12 @@
 //! snapshots of backups, the record of the last one, and the volume's record of its last restore.
 //! None counts after an accepted loss, which may have mixed older data in.
 
-use backup::{
-    Backup, Origin,
-    internal::{self, Descent, Point, RestoreNote},
-};
+use backup::{Backup, Descent, Origin, Point, RestoreNote};
 use blockstore::snapshot::Snapshot;
 use client::{
-    Connector,
+    Connector, History,
     failure::Outcome,
-    internal::History,
-    restore::internal::{self as restore, Earlier, Record},
+    restore::{self as restore, Earlier, Record},
 };
 
 use super::{held::note_of, source};
@@ -39,7 +35,7 @@ impl Evidence<'_> {
             recorded.or(taken.map(|it| it.snapshot.id)).unwrap_or(0)
         };
         // The backups of the volume between the restores before and after the snapshot.
-        let before = restore::record_of(self.connector, snapshot).await?;
+        let before = self.connector.restore_record(snapshot).await?;
         let start = before.as_ref().map_or(0, revision);
         let end = earlier.record.as_ref().map(revision).filter(|it| *it >= snapshot.id);
         let is_between =
@@ -74,7 +70,7 @@ impl Evidence<'_> {
         };
         // A copy never counts as the newest backup, so the volume that has made that one makes none.
         let is_own_and_later = |Backup { summary, .. }: &Backup| {
-            let own = internal::ancestry(summary);
+            let own = summary.ancestry();
             summary.volume.identity == self.volume.identity
                 && !own.is_copy
                 && own.point.step > 0
@@ -102,7 +98,7 @@ impl Evidence<'_> {
         let own =
             self.backups.iter().filter(|it| it.summary.volume.identity == self.volume.identity);
         let proven = own.filter_map(|Backup { summary, .. }| {
-            let point = Some(internal::ancestry(summary)).filter(|it| !it.is_copy)?.point;
+            let point = Some(summary.ancestry()).filter(|it| !it.is_copy)?.point;
             let is_recorded =
                 self.history.is_first() && self.last == Some(&LastBackup::At(point.time));
             let snapshot = source::find(self.snapshots, self.history, &summary.snapshot);

@@ -1,10 +1,7 @@
 //! Which backup a restored volume holds.
 
-use backup::{
-    Backup, BackupId,
-    internal::{self, RestoreNote},
-};
-use client::restore::internal::{Earlier, Record};
+use backup::{Backup, BackupId, RestoreNote};
+use client::restore::{Earlier, Record};
 
 /// Ends the label of a restore that has written zeros for damaged parts.
 pub(super) const PARTIAL: &str = "partial";
@@ -20,7 +17,7 @@ pub(super) fn note_of(record: &Record, backups: &[Backup]) -> Option<RestoreNote
 }
 
 pub(super) fn note_for(backup: &Backup) -> RestoreNote {
-    let ancestry = internal::ancestry(&backup.summary);
+    let ancestry = backup.summary.ancestry();
     RestoreNote { backup: backup.id.to_string(), ancestry, is_whole: true }
 }
 

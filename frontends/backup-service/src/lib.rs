@@ -1,6 +1,4 @@
 //! Joins backup repositories with clusters, with the file system and with the kernel.
-//!
-//! This crate is no part of the API, apart from the released items that `server` exports.
 #![doc(hidden)]
 
 pub mod backup_record;
@@ -9,13 +7,17 @@ pub mod check;
 pub mod create;
 mod descent;
 mod held;
-#[doc(hidden)]
-pub mod internal;
 mod losses;
 pub mod mount;
 mod record;
 pub mod restore;
 mod source;
+
+pub use backup_record::{Chore, LastBackup};
+pub use create::run::{Run, Site};
+pub use losses::{LossyRestore, losses_in};
+pub use record::{Found, Known, Recorder};
+pub use restore::run::run as restore;
 
 use backup::{Origin, Summary};
 use client::{

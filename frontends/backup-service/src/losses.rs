@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use backup::{Backup, Damage, Repository, internal::Losses};
+use backup::{Backup, Damage, Losses, Repository};
 use blockstore::VirtualDisk;
 use client::{
     Connector,
     failure::{Kind, OrFail as _, Outcome},
-    restore::internal::{Earlier, read_report},
+    restore::{Earlier, read_report},
 };
 
 use crate::{failure, held::note_of};
@@ -37,7 +37,7 @@ pub(crate) async fn trace(
     if backup.summary.volume.raw_bytes.is_some() {
         return Ok(Losses { ranges: ranges.collect(), ..losses });
     }
-    let files = match fs::internal::find_incomplete_files(disk, &damage.ranges).await {
+    let files = match fs::find_incomplete_files(disk, &damage.ranges).await {
         // The superblock is lost.
         Err(fs::Error::Disk(blockstore::Error::Damaged { .. })) => vec!["/".to_owned()],
         found => found.or_fail(Kind::Failed, || "cannot find the damaged files".into())?,

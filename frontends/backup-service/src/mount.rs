@@ -7,8 +7,8 @@ use std::{
 
 use backup::{Backup, Repository};
 use client::{
+    SnapshotCache as _,
     failure::{Failure, Kind, OrFail as _, Outcome},
-    internal::SnapshotCache as _,
     mount_table::Origin,
 };
 use fs::Fs;

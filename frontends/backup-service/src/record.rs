@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use backup::Place;
 use client::failure::Outcome;
-use runtime::internal::snapshots::Target;
+use runtime::snapshots::Target;
 
 use crate::{
     backup_record::{Attempt, Chore, LastBackup, Record, Standby, Unfinished},

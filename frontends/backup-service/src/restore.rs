@@ -5,13 +5,12 @@ mod consent;
 pub(super) mod run;
 mod space;
 
-use backup::{Backup, Listing, Meter, Repository, internal::Losses};
+use backup::{Backup, Listing, Losses, Meter, Repository};
 use client::{Connector, failure::Outcome};
 use runtime::signals::Shutdown;
 
 /// What a restore has done.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Restored {
     /// The name of the snapshot that equals the backup.
     pub snapshot: String,
@@ -28,7 +27,6 @@ pub struct Restored {
 }
 
 /// What is restored, and where.
-#[non_exhaustive]
 #[expect(clippy::struct_excessive_bools, reason = "these are independent flags")]
 pub struct Request<'a> {
     /// The backup.

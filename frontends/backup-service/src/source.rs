@@ -11,9 +11,8 @@ use blockstore::{
 };
 use bytes::Bytes;
 use client::{
-    Connector,
+    Connector, History,
     failure::{Failure, Kind, OrFail as _, Outcome},
-    internal::History,
 };
 use futures_util::{
     StreamExt as _,
@@ -75,7 +74,7 @@ impl Source for Snapshots {
     }
 
     fn is_metadata(&self, chunk: u64) -> bool {
-        self.connector.volume().size.is_none() && fs::internal::is_metadata_chunk(chunk)
+        self.connector.volume().size.is_none() && fs::is_metadata_chunk(chunk)
     }
 
     fn is_damage(&self, error: &Error) -> bool {
@@ -85,10 +84,10 @@ impl Source for Snapshots {
 
     async fn is_unused(&self, snapshot: &SnapshotInfo, lost: &[Range<u64>]) -> Result<bool, Error> {
         let mut chunks = lost.iter().flat_map(|it| it.start / CHUNK..it.end.div_ceil(CHUNK));
-        if self.connector.volume().size.is_some() || !chunks.all(fs::internal::belongs_to_files) {
+        if self.connector.volume().size.is_some() || !chunks.all(fs::belongs_to_files) {
             return Ok(false);
         }
-        let files = fs::internal::find_incomplete_files(&self.find(snapshot)?.1, lost).await;
+        let files = fs::find_incomplete_files(&self.find(snapshot)?.1, lost).await;
         let files = files.or_fail(Kind::Failed, || "cannot find the damaged files".into());
         Ok(files.map_err(volume_error)?.is_empty())
     }

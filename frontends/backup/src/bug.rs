@@ -13,8 +13,6 @@ world::seeded_bugs! {
             "a manifest counts before its writer has found its lock intact",
             Test("repository_outlasts_faults")
         ),
-    }
-    internal {
         PacksUnchecked(
             "packs-unchecked",
             "a backup does not check that the packs which it needs exist",

@@ -8,7 +8,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use crate::{
     block_set::BlockSet,
-    bug::InternalBug,
+    bug::Bug,
     error::{Error, Result},
     format::{
         BLOCKS_PER_CHUNK, address,
@@ -46,7 +46,7 @@ struct Comparison {
 ///
 /// # Errors
 /// If the disk or the storage fails, or the backup's manifest cannot be read.
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn differences(
     repository: &Repository,
     backup: &Backup,
@@ -108,7 +108,7 @@ impl Comparison {
         let read = self.candidate.disk.read(Offset(start), length).await;
         self.meter.progress.advance(length);
         let bytes = match read {
-            _ if InternalBug::StoredBlocksTrusted.is_enabled() => return Ok(Vec::new()),
+            _ if Bug::StoredBlocksTrusted.is_enabled() => return Ok(Vec::new()),
             Ok(bytes) if bytes.len() as u64 == length => bytes,
             Ok(_) | Err(blockstore::Error::Damaged { .. }) => return Ok(blocks.collect()),
             Err(error) => return Err(Error::Volume(Box::new(error))),

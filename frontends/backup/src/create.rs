@@ -53,7 +53,6 @@ pub struct BackupSession {
 
 /// A finished backup.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 #[expect(clippy::struct_excessive_bools, reason = "these are independent facts")]
 pub struct Created {
     /// The backup.
@@ -82,7 +81,7 @@ impl Repository {
     ///
     /// # Errors
     /// [`Error::Busy`], or if the storage fails.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn begin_backup(
         &self,
         volume: Origin,
@@ -176,7 +175,7 @@ impl BackupSession {
     /// # Errors
     /// If the volume or the storage fails, or the lock was lost. A new backup that is listed all the
     /// same is complete.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn copy(
         &self,
         source: Arc<dyn Source>,
@@ -187,8 +186,8 @@ impl BackupSession {
     }
 
     /// As [`Self::copy`], and records the backup's ancestry. `step` is the snapshot's number.
-    #[world::internal::compile_once]
-    pub(crate) async fn copy_with_descent(
+    #[world::compile_once]
+    pub async fn copy_with_descent(
         &self,
         source: Arc<dyn Source>,
         (snapshot, step): (SnapshotInfo, u32),
@@ -297,5 +296,11 @@ impl BackupSession {
     /// Releases the lock.
     pub async fn close(self) {
         self.lock.release().await;
+    }
+
+    /// The backups that were finished when the session got its lock.
+    #[must_use]
+    pub fn earlier_backups(&self) -> &[Backup] {
+        &self.listing.backups
     }
 }

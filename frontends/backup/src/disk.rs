@@ -37,7 +37,7 @@ impl Repository {
     ///
     /// # Errors
     /// If the manifest cannot be read.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn open_disk(&self, backup: &Backup) -> Result<Arc<dyn VirtualDisk>> {
         Ok(Arc::new(BackupDisk {
             image: Image::open(self, backup).await?,
@@ -169,7 +169,7 @@ impl VirtualDisk for BackupDisk {
         None
     }
 
-    fn flow(&self, _: blockstore::internal::Direction) -> Option<blockstore::internal::Flow> {
+    fn flow(&self, _: blockstore::Direction) -> Option<blockstore::Flow> {
         None
     }
 

@@ -2,7 +2,6 @@
 
 /// An error of a backup, a restore or a repository.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// An argument or a setting is wrong.
     #[error("{0}")]

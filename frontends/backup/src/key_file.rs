@@ -6,7 +6,7 @@ use std::{
     path::Path,
 };
 
-use world::{OpenMode, World, internal::hex};
+use world::{OpenMode, World, hex};
 
 use crate::{
     error::{Error, Result},

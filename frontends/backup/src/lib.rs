@@ -23,12 +23,9 @@ mod create;
 mod disk;
 mod error;
 mod format;
-#[doc(hidden)]
 pub mod fuzz;
 mod held;
 mod image;
-#[doc(hidden)]
-pub mod internal;
 mod key_file;
 mod lineage;
 mod lock;
@@ -48,18 +45,27 @@ pub mod testing;
 mod tests;
 mod verify;
 
+pub use compare::{Candidate, differences};
 pub use create::{BackupSession, Created, Source};
 pub use error::Error;
 pub use format::damage::Damage;
+pub use format::{
+    ancestry::{Ancestry, Point, RestoreNote},
+    losses::Losses,
+};
 pub use format::{
     key::Key,
     manifest::{Origin, SnapshotInfo, Summary},
     names::BackupId,
 };
 pub use key_file::read_key;
+pub use key_file::read_key_candidates;
+pub use lineage::{Descent, Newest, newest};
 pub use meter::{Meter, Progress, Step};
+pub use prune::upgrade::{Upgraded, upgrade};
 pub use prune::{PruneRequest, PruneSession, Pruned};
 pub use repository::{Backup, Initialized, Listing, Repository};
+pub use restore::blocks_to_write;
 pub use restore::{Restored, Target, TargetState};
 pub use retention::Retention;
 pub use store::Place;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     format::ancestry::{Ancestry, Point},
     repository::Backup,
 };
@@ -37,7 +37,7 @@ impl Descent {
         let tip = tip.unwrap_or(Ancestry::new(last, None, Vec::new()));
         let next = Point { lineage: last.lineage, ..new };
         // Release 0.3.0 may add to its own lineages at any time, so they are not continued.
-        if tip.first.is_some() && (tip.point <= last || InternalBug::ForkUnnoticed.is_enabled()) {
+        if tip.first.is_some() && (tip.point <= last || Bug::ForkUnnoticed.is_enabled()) {
             return Ancestry::new(next, tip.first, tip.forks);
         }
         // Otherwise the lineage has gone on without this volume, which is in a copy or an old image.

@@ -11,11 +11,11 @@ mod process;
 use std::{fmt, time::Duration};
 
 use bytes::Bytes;
-use world::internal::{Backoff, background::Owned, hex};
+use world::{Backoff, background::Owned, hex};
 
 use self::process::Process;
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     error::{Error, Result},
     format::{
         manifest::Manifest,
@@ -125,7 +125,7 @@ impl Lock {
 
     /// Fails if the lock has been taken over at any time.
     pub(crate) async fn check(&self) -> Result<()> {
-        if bug::is_enabled(Bug::LostLockUnnoticed) {
+        if Bug::LostLockUnnoticed.is_enabled() {
             return Ok(());
         }
         let found = self.repository.store.get(&self.name.to_string(), 0).await?;

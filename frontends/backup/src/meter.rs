@@ -18,7 +18,6 @@ pub trait Progress: Send + Sync {
 
 /// A part of a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Step {
     /// Copies or compares data. The unit is a byte of the volume.
     Copy,

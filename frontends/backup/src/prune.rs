@@ -39,7 +39,6 @@ const MAX_CONCURRENT_DELETES: usize = 16;
 
 /// What a prune removes.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct PruneRequest {
     /// The backups to keep.
     pub retention: Retention,
@@ -61,7 +60,6 @@ impl PruneRequest {
 
 /// What a prune has done, or would do.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Pruned {
     /// The backups that remain, oldest first.
     pub kept: Vec<Backup>,
@@ -103,7 +101,7 @@ impl Repository {
     ///
     /// # Errors
     /// As for [`PruneSession::prune`].
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn plan_prune(&self, request: &PruneRequest, meter: &Meter) -> Result<Pruned> {
         let mut packs = Packs::list(self, drop).await?;
         let Plan { kept, removed, damaged, pinned, .. } =
@@ -126,7 +124,7 @@ impl PruneSession {
     ///
     /// # Errors
     /// If the storage fails or the lock was lost.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn prune(&self, request: &PruneRequest, meter: &Meter) -> Result<Pruned> {
         let pruned = self.run_passes(request, meter).await;
         if matches!(pruned, Err(Error::Damaged(_) | Error::Removed(_))) {

@@ -36,14 +36,13 @@ pub struct Repository {
     pub(crate) key: Arc<Key>,
     id: Arc<str>,
     /// It has version 2: new backups get spares, and may be incomplete.
-    pub(crate) is_upgraded: bool,
+    pub is_upgraded: bool,
     /// Why the object `config` is unusable. Nothing may be changed without it.
     pub(crate) config_damage: Option<Arc<str>>,
 }
 
 /// A backup in a listing.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Backup {
     /// The ID.
     pub id: BackupId,
@@ -54,7 +53,6 @@ pub struct Backup {
 
 /// The backups of a repository.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Listing {
     /// In the order in which they were made.
     pub backups: Vec<Backup>,
@@ -253,6 +251,14 @@ impl Repository {
     fn keeps_changing(&self, name: ManifestName) -> Error {
         Error::Storage(format!("{self} lists {name}, but does not have it; try again"))
     }
+
+    /// The checkpoints of the backups that are running, or were interrupted.
+    ///
+    /// # Errors
+    /// If the storage fails.
+    pub async fn unfinished_backups(&self) -> Result<Vec<Backup>> {
+        Ok(self.list_kind(Kind::Checkpoint).await?.backups)
+    }
 }
 
 impl fmt::Display for Repository {
@@ -293,5 +299,15 @@ impl Listing {
             (Some(_), Some(_)) => "several backups have IDs that start",
         };
         Err(Error::Invalid(format!("{problem} with {prefix:?}: see `plumeria backup ls`")))
+    }
+
+    /// An unreadable backup that no readable one of `volume` is known to follow.
+    #[must_use]
+    pub fn unreadable_that_may_be_newest(&self, volume: Option<&str>) -> Option<BackupId> {
+        let is_own = |it: &&Backup| volume.is_none_or(|name| name == it.summary.volume.name);
+        let is_followed = |id: String| {
+            self.backups.iter().filter(is_own).any(|it| it.summary.earlier.contains(&id))
+        };
+        self.unreadable.iter().copied().find(|id| !is_followed(id.to_string()))
     }
 }

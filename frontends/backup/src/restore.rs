@@ -45,7 +45,6 @@ pub trait Target: Send + Sync {
 
 /// What is known of a target before the restore. The default is an empty one.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct TargetState {
     /// The backup that the target equals; `None` if it is zeros.
     pub base: Option<Backup>,
@@ -59,7 +58,6 @@ pub struct TargetState {
 
 /// What a restore has done.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Restored {
     /// The parts that are zeros because the backup is damaged there.
     pub lost: Damage,
@@ -104,7 +102,7 @@ impl Repository {
     ///
     /// # Errors
     /// If the target or the storage fails, or the backup is damaged or removed meanwhile.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn restore(
         &self,
         backup: &Backup,
@@ -129,7 +127,7 @@ impl Repository {
 ///
 /// # Errors
 /// If the storage fails, or a manifest cannot be read.
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn blocks_to_write(
     repository: &Repository,
     backup: &Backup,

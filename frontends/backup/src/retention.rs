@@ -17,7 +17,6 @@ const FIRST_MONDAY: i64 = 4 * DAY;
 /// How many backups of each volume are kept. A backup is kept if any rule keeps it. The rule of a
 /// period keeps the newest backup of each of the latest periods that have one, in UTC.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct Retention {
     /// The newest backups.
     pub last: u32,

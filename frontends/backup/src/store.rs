@@ -30,7 +30,6 @@ const MAX_ATTEMPTS: usize = 2;
 
 /// Where a repository is, and how it is reached.
 #[derive(Clone)]
-#[non_exhaustive]
 pub struct Place {
     /// A directory, or `s3://BUCKET/PREFIX`.
     pub path: PathBuf,
@@ -71,7 +70,6 @@ impl Place {
 
 /// An entry of a listing.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Object {
     /// The name within the repository, with its folder.
     pub name: String,

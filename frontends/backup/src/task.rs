@@ -1,7 +1,7 @@
 //! Runs the steps of a pipeline as tasks, so that they go on while their consumer waits.
 
 use futures_util::{FutureExt as _, future::Map};
-use world::{World, internal::background::Owned};
+use world::{World, background::Owned};
 
 use crate::error::{Error, Result};
 

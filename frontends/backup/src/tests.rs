@@ -23,14 +23,13 @@ use self::{
     volume::{Pages, Volume},
 };
 use crate::{
-    Backup, Created, Damage, Key, Meter, Origin, Place, PruneRequest, Pruned, Repository,
+    Backup, Created, Damage, Descent, Key, Meter, Origin, Place, PruneRequest, Pruned, Repository,
     Retention, TargetState, Verified,
     error::Result,
     format::{
         config::{Config, FIRST_VERSION, VERSION},
         names::CONFIG,
     },
-    internal::{self, Descent},
     store::Store,
 };
 
@@ -105,7 +104,7 @@ impl Site {
         let session = self.repository.begin_backup(origin(), false, Duration::ZERO).await.unwrap();
         let (snapshot, meter) = ((self.volume.snapshot(time), step), Meter::default());
         let created =
-            internal::copy(&session, self.volume.clone(), snapshot, descent, &meter).await;
+            session.copy_with_descent(self.volume.clone(), snapshot, descent, &meter).await;
         session.close().await;
         created.unwrap().backup
     }

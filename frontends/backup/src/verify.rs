@@ -26,7 +26,6 @@ const MAX_ATTEMPTS: usize = 3;
 
 /// The result of a check.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Verified {
     /// The backups that were checked, oldest first.
     pub backups: Vec<Checked>,
@@ -44,7 +43,6 @@ pub struct Verified {
 
 /// The result for one backup.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Checked {
     /// The backup.
     pub backup: Backup,
@@ -84,7 +82,7 @@ impl Repository {
     ///
     /// # Errors
     /// If the storage fails, or prunes keep changing the backups. Damage is no error.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn verify(
         &self,
         only: Option<BackupId>,
@@ -99,7 +97,7 @@ impl Repository {
     ///
     /// # Errors
     /// As for [`Self::verify`], and if the repository cannot record how far it was read.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn verify_in_turns(&self, period: Duration, meter: &Meter) -> Result<Verified> {
         let rotation = Rotation::begin(self, period).await?;
         let verified = self.verify_share(None, rotation.share, meter).await?;

@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use runtime::internal::{descendants, launch};
+use runtime::{descendants, launch};
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
     process::{Pid, Signal, WaitOptions, kill_process_group, wait},

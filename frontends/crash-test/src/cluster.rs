@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use runtime::internal::{descendants, launch};
+use runtime::{descendants, launch};
 use rustix::process::Signal;
 use serde_json::Value;
 

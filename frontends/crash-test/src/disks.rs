@@ -28,7 +28,7 @@ pub(crate) fn install(
             .recursive(true)
             .mode(0o700)
             .create(&backing)
-            .and_then(|()| fs::rename(&point, backing.join(faultfs::internal::LIVE)))
+            .and_then(|()| fs::rename(&point, backing.join(faultfs::LIVE)))
             .and_then(|()| fs::create_dir(&point));
         moved.or_cannot(format_args!("move {}", point.display()))?;
         let log = backing.join("log");

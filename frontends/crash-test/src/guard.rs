@@ -9,11 +9,7 @@ use std::{
 };
 
 use client::failure::{Failure, Kind, OrFail as _, Outcome};
-use runtime::{
-    internal::{descendants, launch},
-    parent::exit_code,
-    signals::Shutdown,
-};
+use runtime::{descendants, launch, parent::exit_code, signals::Shutdown};
 use world::World;
 
 use crate::{

@@ -9,7 +9,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use runtime::internal::{descendants, launch};
+use runtime::{descendants, launch};
 use rustix::process::{Pid, WaitOptions, wait};
 
 use crate::verdict::{OrToolFailure as _, Step};

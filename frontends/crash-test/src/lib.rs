@@ -12,7 +12,7 @@
 //! The guard adopts all orphans, so the processes of a test are exactly its descendants. It leaves the files of
 //! the mounts to its children, because a frozen mount would keep it from cleaning up.
 //!
-//! Only `plumeria` uses this crate. It is no part of the API.
+//! Only `plumeria` uses this crate.
 #![doc(hidden)]
 #![expect(clippy::disallowed_methods, reason = "this crate drives real processes and files")]
 

@@ -83,7 +83,7 @@ impl Scratch {
     /// Puts the files of unmounted faulty disks where `plumeria dev` expects them.
     pub(crate) fn restore_directories(&self) -> io::Result<()> {
         for server in SERVERS {
-            let files = self.backing(server).join(faultfs::internal::LIVE);
+            let files = self.backing(server).join(faultfs::LIVE);
             if files.exists() {
                 fs::rename(files, self.data().join(server))?;
             }

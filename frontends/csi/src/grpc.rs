@@ -16,7 +16,7 @@ use http::{Request, Response};
 use tokio::io::DuplexStream;
 use tonic::{Status, body::Body, server::NamedService};
 use tower::{Service, ServiceExt as _, util::BoxCloneSyncService};
-use world::{Address, Listener, Stream, Task, World, internal::background};
+use world::{Address, Listener, Stream, Task, World, background};
 
 /// Any process that connects can delete and mount every claim.
 const SOCKET_MODE: u32 = 0o660;

@@ -23,7 +23,6 @@ const ONLINE_EXPANSION: CapabilityType = CapabilityType { r#type: 1 };
 
 /// The settings that the controller and the node service share.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Driver {
     /// See [`check_driver_name`].
     pub name: String,
@@ -31,8 +30,7 @@ pub struct Driver {
     pub socket: PathBuf,
     /// The limit for each wait for the cluster or for a mount.
     pub timeout: Duration,
-    /// Checks the values of options for `plumeria mount`. No part of the API.
-    #[doc(hidden)]
+    /// Checks the values of options for `plumeria mount`.
     pub check_mount_options: fn(&[String]) -> Outcome,
 }
 

@@ -7,7 +7,6 @@
 
 mod capability;
 pub mod controller;
-#[doc(hidden)]
 pub mod fuzz;
 mod grpc;
 mod handle;
@@ -16,7 +15,6 @@ mod marker;
 mod mount_options;
 pub mod node;
 mod pending;
-#[doc(hidden)]
 pub mod proto;
 
 pub use identity::{DEFAULT_NAME, Driver, check_driver_name};

@@ -59,7 +59,6 @@ const VOLUME_MOUNT_GROUP: i32 = 6;
 const SOCKET_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The settings of the node service.
-#[non_exhaustive]
 pub struct Settings {
     /// The name of this node in Kubernetes.
     pub node_id: String,
@@ -75,8 +74,7 @@ pub struct Settings {
     pub daemon_cgroup: Option<PathBuf>,
     /// Options for every shared mount. Those of a claim override them.
     pub mount_options: Vec<String>,
-    /// The service keeps the number of its abnormal volumes here. No part of the API.
-    #[doc(hidden)]
+    /// The service keeps the number of its abnormal volumes here.
     pub abnormal_volumes: Arc<AtomicU64>,
 }
 

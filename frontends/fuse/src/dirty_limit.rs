@@ -11,7 +11,7 @@ use std::{
     sync::{Arc, Weak},
 };
 
-use world::internal::procfs;
+use world::procfs;
 
 use crate::{own_mount::OwnMount, page_size};
 

@@ -85,7 +85,7 @@ impl FileUsers {
 }
 
 fn all_processes() -> Option<Vec<Process>> {
-    let ids = world::internal::procfs::process_ids().ok()?.into_iter();
+    let ids = world::procfs::process_ids().ok()?.into_iter();
     Some(ids.map(|id| Process::new(Process::UNKNOWN.caller(), id)).collect())
 }
 
@@ -105,7 +105,7 @@ mod tests {
         fs::{major, minor},
         process::{Uid, geteuid},
     };
-    use world::internal::testing::block_until;
+    use world::testing::block_until;
 
     use super::*;
 

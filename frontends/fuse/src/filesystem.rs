@@ -49,8 +49,7 @@ pub trait FileSystem: Send + Sync + 'static {
         0
     }
 
-    /// Called just before a request fails whose operation is still running. No part of the API.
-    #[doc(hidden)]
+    /// Called just before a request fails whose operation is still running.
     fn failing_early(&self, _call: crate::current_call::Call) {}
 
     /// Called after each reply, in the request's task, where [`metrics::waits::current`] returns the
@@ -440,8 +439,7 @@ pub trait FileSystem: Send + Sync + 'static {
     }
 
     /// Copies a range, or a first part of it, and returns its length. After `ENOSYS` or `EOPNOTSUPP`
-    /// the kernel copies by itself. No part of the API.
-    #[doc(hidden)]
+    /// the kernel copies by itself.
     fn copy_range(&self, _copy: CopyRange) -> impl Future<Output = Result<u32>> + Send {
         std::future::ready(Err(Errno::NOSYS))
     }

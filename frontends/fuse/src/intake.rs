@@ -16,7 +16,7 @@ use std::{
 
 use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use world::{Time, World, internal::procfs::Task};
+use world::{Time, World, procfs::Task};
 
 const POLL_INTERVAL: Duration = Duration::from_micros(200);
 /// More than the background requests and the threads that can wait at once. The queue of a busy mount

@@ -6,7 +6,7 @@
 
 use std::{os::unix::fs::MetadataExt as _, path::PathBuf};
 
-use world::internal::procfs::{self, Task};
+use world::procfs::{self, Task};
 
 use crate::fusectl::open_abort_file;
 

@@ -53,19 +53,32 @@ pub mod watchdog;
 mod write_backlog;
 
 pub use attach::remount;
+pub use current_call::{Call, current_call};
 pub use descriptor::Descriptor;
+pub use descriptor::LOCK_PROBE_XATTR;
+pub use dirty_limit::DirtyLimit;
 pub use error::Error;
+pub use file_users::FileUsers;
+pub use filesystem::CopyRange;
 pub use filesystem::FileSystem;
 pub use interrupt::Interrupted;
 pub use kernel_version::KernelVersion;
+pub use killed_daemon::has_killed_daemon;
 pub use mount_point::{abort, check, has_connection, unmount};
 pub use mount_table::{is_placeholder, mounted, mounts};
+pub use notify::kernel_expires_names;
 pub use notify::{Invalidation, InvalidationTimeout, Notifier, SizeHint, StaleName};
 pub use operation::{Completed, Operation};
 pub use options::{ExtraOptions, Options, Restriction};
 pub use page::page_size;
+pub use page::{MAX_FOLIO_BYTES, has_large_folios};
 pub use placeholder::{mount_placeholder, renew_dead_mount};
 pub use process::Process;
+pub use process::{
+    can_inspect, can_inspect_all,
+    credentials::{Capability, Credentials},
+    has_own_thread_ids,
+};
 pub use rustix::io::Errno;
 pub use session::{
     Ended, Session,
@@ -76,33 +89,9 @@ pub use types::{
     Allocate, Attributes, Caller, DirEntry, Entry, FileLock, Found, Ino, Kind, LockKind, NewNode,
     OpenFlags, Opened, RenameFlags, SetAttributes, SetTime, Space, Whence, WriteOptions, XattrMode,
 };
+pub use walker::{OwnCall, Route, WalkedInode, Walker, Walkers, may_open_handles, thread_of};
 pub use world::mount_table::{MountFlags, Mounted};
-
-/// Items for Plumeria's own crates. They are no part of the API.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::{
-        current_call::{Call, current_call},
-        descriptor::LOCK_PROBE_XATTR,
-        dirty_limit::DirtyLimit,
-        file_users::FileUsers,
-        filesystem::CopyRange,
-        killed_daemon::has_killed_daemon,
-        notify::{
-            begin_urgency, can_expire_names, delays_requests, expire_attributes, invalidated_pages,
-            kernel_expires_names,
-        },
-        page::{MAX_FOLIO_BYTES, has_large_folios},
-        process::{
-            can_inspect, can_inspect_all,
-            credentials::{Capability, Credentials},
-            has_own_thread_ids,
-        },
-        session::{dirty_limit, limit_unanswered_writes, walkers},
-        walker::{OwnCall, Route, WalkedInode, Walker, Walkers, may_open_handles, thread_of},
-        write_backlog::Urgency,
-    };
-}
+pub use write_backlog::Urgency;
 
 /// The result of a file system operation.
 pub type Result<T> = std::result::Result<T, Errno>;

@@ -23,8 +23,8 @@ use rustix::io::Errno;
 use world::{Time, World};
 
 pub use self::{
-    invalidation::{Invalidation, invalidated_pages},
-    names::{StaleName, can_expire_names, kernel_expires_names},
+    invalidation::Invalidation,
+    names::{StaleName, kernel_expires_names},
 };
 use self::{
     invalidation::{MergeClass, MergedInvalidation},
@@ -330,27 +330,27 @@ impl Notifier {
         self.shared.names.stop(STOP_TIMEOUT);
         self.shared.prunes.stop(STOP_TIMEOUT);
     }
-}
 
-/// Invalidates the attributes of an inode that a pending request keeps in the kernel. This never
-/// blocks, so the request itself may call it. The kernel discards the attributes in the replies to
-/// earlier GETATTR, LOOKUP and READDIRPLUS requests, but not those in others.
-pub fn expire_attributes(notifier: &Notifier, ino: Ino) {
-    if let Some(device) = notifier.shared.readers.device() {
-        report("attributes", notifier.shared.invalidate_inode(device, ino, -1, 0));
+    /// Invalidates the attributes of an inode that a pending request keeps in the kernel. This never
+    /// blocks, so the request itself may call it. The kernel discards the attributes in the replies to
+    /// earlier GETATTR, LOOKUP and READDIRPLUS requests, but not those in others.
+    pub fn expire_attributes(&self, ino: Ino) {
+        if let Some(device) = self.shared.readers.device() {
+            report("attributes", self.shared.invalidate_inode(device, ino, -1, 0));
+        }
     }
-}
 
-/// Keeps writes from delaying the kernel's queue until the result is dropped.
-#[must_use]
-pub fn begin_urgency(notifier: &Notifier) -> Urgency {
-    notifier.shared.readers.backlog.begin_urgency()
-}
+    /// Keeps writes from delaying the kernel's queue until the result is dropped.
+    #[must_use]
+    pub fn begin_urgency(&self) -> Urgency {
+        self.shared.readers.backlog.begin_urgency()
+    }
 
-/// Whether the kernel's queue may hold old requests, because too many writes came before them.
-#[must_use]
-pub fn delays_requests(notifier: &Notifier) -> bool {
-    notifier.shared.readers.backlog.delays_requests()
+    /// Whether the kernel's queue may hold old requests, because too many writes came before them.
+    #[must_use]
+    pub fn delays_requests(&self) -> bool {
+        self.shared.readers.backlog.delays_requests()
+    }
 }
 
 impl Shared {

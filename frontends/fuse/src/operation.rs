@@ -8,7 +8,6 @@ macro_rules! operations {
     ($($variant:ident $name:literal,)*) => {
         /// A kind of request. Related FUSE requests, such as READDIR and READDIRPLUS, share one.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[non_exhaustive]
         pub enum Operation {
             $(#[doc = concat!("`", $name, "`")] $variant,)*
         }
@@ -67,7 +66,6 @@ operations! {
 
 /// A request whose reply has been sent.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct Completed {
     /// The kind of request.
     pub operation: Operation,

@@ -64,7 +64,6 @@ pub enum Restriction {
 
 /// Further options, for [`serve_with`](crate::serve_with). All are off by default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ExtraOptions {
     /// Mount as `fuseblk`, the only FUSE type for which the kernel forwards `sync` and makes
     /// `umount` wait for the daemon. Needs root, a loop device and an absolute path as the source;

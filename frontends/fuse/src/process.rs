@@ -9,7 +9,7 @@ pub(crate) mod credentials;
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
-use world::internal::procfs::{self, Status, Task};
+use world::procfs::{self, Status, Task};
 
 use self::credentials::{Capability, Credentials};
 use crate::types::Caller;

@@ -318,7 +318,7 @@ impl Readers {
 mod tests {
     use std::{io::Write as _, os::fd::OwnedFd};
 
-    use world::internal::testing::DEADLINE;
+    use world::testing::DEADLINE;
 
     use super::*;
 

@@ -13,7 +13,7 @@ use std::{
 };
 
 use tokio::sync::watch;
-use world::{Time, World, internal::procfs::Task};
+use world::{Time, World, procfs::Task};
 
 use crate::{
     Error, ExtraOptions, FileSystem, MountFlags, Mounted, Options,
@@ -97,23 +97,6 @@ pub async fn serve_with<F: FileSystem>(
         set_read_ahead(mounted, options.read_ahead);
     }
     Session::start(world, path, parts, session, own)
-}
-
-/// Starts threads that look up names in the mount of `session`.
-#[must_use]
-pub fn walkers(session: &Session) -> Walkers {
-    Walkers::new(&session.world, &session.own, session.parts.root)
-}
-
-/// The kernel's limit on the dirty pages of the mount, if this process may change it.
-#[must_use]
-pub fn dirty_limit(session: &Session) -> Option<DirtyLimit> {
-    DirtyLimit::open(&session.own)
-}
-
-/// Leaves requests in the kernel's queue while `bytes` of writes are unanswered.
-pub fn limit_unanswered_writes(session: &Session, bytes: u64) {
-    session.parts.readers.backlog.set_limit(bytes);
 }
 
 /// What a session shares with its event-loop threads.
@@ -407,6 +390,23 @@ impl Session {
     /// If the kernel does not permit it.
     pub fn abort(&self) -> Result<(), Error> {
         self.own.abort()
+    }
+
+    /// Starts threads that look up names in the mount of `session`.
+    #[must_use]
+    pub fn walkers(&self) -> Walkers {
+        Walkers::new(&self.world, &self.own, self.parts.root)
+    }
+
+    /// The kernel's limit on the dirty pages of the mount, if this process may change it.
+    #[must_use]
+    pub fn dirty_limit(&self) -> Option<DirtyLimit> {
+        DirtyLimit::open(&self.own)
+    }
+
+    /// Leaves requests in the kernel's queue while `bytes` of writes are unanswered.
+    pub fn limit_unanswered_writes(&self, bytes: u64) {
+        self.parts.readers.backlog.set_limit(bytes);
     }
 }
 

@@ -21,7 +21,7 @@ use rustix::{
     io::Errno,
 };
 use tokio::sync::oneshot;
-use world::{Wall, World, internal::procfs::Task};
+use world::{Wall, World, procfs::Task};
 
 pub use self::opener::{Route, WalkedInode, may_open_handles};
 use self::{opener::Opener, own_thread::OwnThread};

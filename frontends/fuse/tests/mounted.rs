@@ -21,7 +21,7 @@ use fuse::{Ended, Error, Ino, Invalidation, Options, Session, SizeHint, StaleNam
 use tiny::Tiny;
 use world::{
     World,
-    internal::testing::{DEADLINE, block_until},
+    testing::{DEADLINE, block_until},
 };
 
 /// A mounted [`Tiny`]. Dropping it unmounts, by abort if necessary, also when a test fails.

@@ -12,7 +12,6 @@ use mapreduce::Codec;
 
 /// The paths and flags of a native job.
 #[derive(Args, Debug)]
-#[non_exhaustive]
 pub struct JobOptions {
     /// Input files, directories and glob patterns inside a mount, as paths or file:// URIs.
     /// Compressed and UTF-16 files are decoded.

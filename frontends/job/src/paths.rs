@@ -14,18 +14,14 @@ use client::{
     failure::{Failure, Kind, OrFail as _, Outcome},
     mount_table,
 };
-use mapreduce::{
-    JobSpec,
-    internal::{Mounts, set_mounts},
-};
+use mapreduce::{JobSpec, Mounts};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode, percent_encode};
-use runtime::internal::{VolumePath, canonicalize, canonicalize_existing, is_of_other_cluster};
+use runtime::{VolumePath, canonicalize, canonicalize_existing, is_of_other_cluster};
 
 /// How long a mount gets to say which directory of the volume it shows.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The paths of a job. Bytes that are not UTF-8 are escaped with [`fs::path::escape`].
-#[non_exhaustive]
 pub struct JobPaths {
     /// The job's cluster and volume; `None` for a local job.
     pub client: Option<Client>,
@@ -121,7 +117,7 @@ impl JobPaths {
     pub fn apply_to(&self, spec: &mut JobSpec) {
         spec.inputs.clone_from(&self.inputs);
         spec.output.clone_from(&self.output);
-        set_mounts(spec, &self.mounts);
+        spec.set_mounts(&self.mounts);
     }
 
     /// Resolves the paths of a job with the flags `--cluster`, `--volume` and `--local`.

@@ -45,7 +45,7 @@ pub(crate) async fn submit(
             MAX_UPLOAD_BYTES >> 20
         )));
     }
-    let request = match mapreduce::internal::needs_current_proxy(&spec) {
+    let request = match mapreduce::needs_current_proxy(&spec) {
         true => Request::SubmitWithVersion9Options { spec: Box::new(spec), uploads: sizes },
         false => Request::Submit { spec: Box::new(spec), uploads: sizes },
     };

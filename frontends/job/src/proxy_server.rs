@@ -40,7 +40,7 @@ const STATUS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Serves the user at the other end of standard input, who claims to use the mount that has the
 /// kernel's `connection` and shows `origin`. A job runs to its end even if the user leaves.
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn serve(world: &World, origin: &Origin, connection: u32, timeout: Duration) -> Outcome {
     let cannot = || "cannot use the connection to the user".to_owned();
     let stream = io::stdin().as_fd().try_clone_to_owned().or_fail(Kind::Failed, cannot)?;

@@ -8,8 +8,8 @@ use client::{
     remote::Remote,
 };
 use mapreduce::{
-    JobInfo, Peers, WorkerAddress,
-    internal::{find_job, find_running_job, finished_jobs, prompt_workers, running_jobs},
+    JobInfo, Peers, WorkerAddress, find_job, find_running_job, finished_jobs, prompt_workers,
+    running_jobs,
 };
 use wire::rights::MAIN_VOLUME;
 use world::World;
@@ -21,7 +21,7 @@ use crate::{proxy, submit::error_kind, workers};
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs `query` for this process's user.
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn run(
     world: &World,
     client: &Client,

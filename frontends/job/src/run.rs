@@ -18,7 +18,6 @@ use crate::{
 };
 
 /// A native job that is compiled into this binary.
-#[non_exhaustive]
 pub struct NativeJob {
     pub(crate) name: String,
     pub(crate) arguments: Vec<String>,
@@ -50,7 +49,7 @@ pub(crate) async fn run_custom(
 }
 
 /// Runs a native job, and prints its result.
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn run_native(
     world: &World,
     NativeJob { name, arguments, programs, local_workers }: NativeJob,
@@ -116,7 +115,7 @@ pub async fn run_native(
 }
 
 /// Runs a job and shows its progress, also on a status page at the port `page`.
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn run_with_progress(
     world: &World,
     target: Target,
@@ -144,7 +143,7 @@ pub async fn run_with_progress(
 }
 
 /// Runs a job. Its progress appears in `watch`.
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn run_watched(
     world: &World,
     target: Target,
@@ -164,7 +163,7 @@ pub async fn run_watched(
             ),
         )),
     }?;
-    for warning in mapreduce::internal::warnings_after(&spec, &summary.counters) {
+    for warning in mapreduce::warnings_after(&spec, &summary.counters) {
         tracing::warn!("{warning}");
     }
     Ok(summary)

@@ -33,7 +33,6 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(20);
 const KILL_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Where a job runs.
-#[non_exhaustive]
 pub enum Target {
     /// On local files, with this many workers in this process.
     Local(u32),

@@ -29,7 +29,7 @@ use runtime::{
     signals::Shutdown,
 };
 use wire::{NodeId, Role, ServerHandle};
-use world::{File, Task, World, internal::background};
+use world::{File, Task, World, background};
 
 use self::{connection::OwnConnection, member::Member};
 use crate::workers;
@@ -40,7 +40,7 @@ const CRASH_REPORT_GRACE: Duration = Duration::from_secs(1);
 
 /// Runs a worker from a configuration file until a shutdown signal arrives. With `exposed`, it may
 /// listen on any address without TLS.
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn run(
     world: &World,
     file: &Path,
@@ -68,7 +68,6 @@ pub async fn run(
 }
 
 /// A running worker.
-#[non_exhaustive]
 pub struct Worker {
     serving: ServerHandle,
     member: Arc<Member>,
@@ -82,7 +81,7 @@ pub struct Worker {
 
 impl Worker {
     /// Starts a worker with its own session, which it replaces when it is lost.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn start(
         world: &World,
         config: &config::Worker,
@@ -111,7 +110,7 @@ impl Worker {
 
     /// Starts a worker on the file system of this process's mount, so that both share one cache.
     /// Workers with the same `peers` call each other directly.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn start_on(
         world: &World,
         config: &config::Worker,
@@ -265,7 +264,7 @@ async fn options(world: &World, config: &config::Worker) -> Outcome<WorkerOption
 
 /// Whether a mount answers in time and shows the root of its volume.
 fn shows_whole_volume(mount: &mount_table::MountEntry) -> bool {
-    let answer = runtime::internal::shows_whole_volume(mount, Duration::from_secs(2));
+    let answer = runtime::shows_whole_volume(mount, Duration::from_secs(2));
     // The task's user may be able to use a mount that the worker cannot ask.
     matches!(answer, Ok(true) | Err(control::Error::Denied))
 }

@@ -19,7 +19,6 @@ use world::{Address, World};
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A worker, as far as the registry and the client's file know it.
-#[non_exhaustive]
 pub struct KnownWorker {
     /// The node ID.
     pub node: u64,

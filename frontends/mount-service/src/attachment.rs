@@ -7,15 +7,15 @@ use client::{
     mount_table::Origin,
 };
 use fs::Fs;
-use monitor::internal::Limitation;
+use monitor::Limitation;
 use mount::{
     ExtraOptions, Mount,
     handover::{MountState, take_over},
 };
-use runtime::internal::describe_daemon;
+use runtime::describe_daemon;
 use runtime::mount_state;
 use rustix::thread::{CapabilitySet as Set, capabilities};
-use world::{World, internal::procfs};
+use world::{World, procfs};
 
 use super::{mountpoint, options::MountOptions, state};
 
@@ -34,7 +34,7 @@ pub struct Attachment {
 
 impl Attachment {
     /// Mounts `fs`, instead of a dead or failed mount if there is one.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn mount(
         &self,
         world: &World,
@@ -56,7 +56,7 @@ impl Attachment {
     }
 
     /// Prepares to serve `fs` on the mount that another daemon has paused.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub(super) async fn take_over(
         &self,
         world: &World,
@@ -90,11 +90,11 @@ fn short_lifetimes() -> Option<Limitation> {
         procfs::Task::own().text("uid_map").is_some_and(|it| it.contains(&u32::MAX.to_string()));
     let has_capability =
         capabilities(None).is_ok_and(|it| it.effective.contains(Set::DAC_READ_SEARCH));
-    let (cause, remedy) = if !fuse::internal::kernel_expires_names() {
+    let (cause, remedy) = if !fuse::kernel_expires_names() {
         ("Linux is older than 6.2", None)
-    } else if !fuse::internal::has_own_thread_ids() {
+    } else if !fuse::has_own_thread_ids() {
         ("the daemon sees the /proc of another PID namespace", None)
-    } else if fuse::internal::may_open_handles() {
+    } else if fuse::may_open_handles() {
         return None;
     } else if is_on_host && has_capability {
         (
@@ -110,7 +110,7 @@ fn short_lifetimes() -> Option<Limitation> {
 
 fn with_status(world: &World, mount: Mount) -> Mount {
     let world = world.clone();
-    let read_path = mount::internal::read_path(&mount);
+    let read_path = mount.read_path();
     match (read_path().notice(), read_path().remedy()) {
         (Some(notice), Some(remedy)) => tracing::warn!("{notice}: {remedy}"),
         (Some(notice), None) => tracing::info!("{notice}"),

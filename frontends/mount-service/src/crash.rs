@@ -16,7 +16,7 @@ use std::{
 
 use client::{config::Client, failure::Outcome, remote::Remote};
 use lockservice::{Clerk, Locks as _, Service, SessionId};
-use runtime::internal::logs::ensure_private_dir;
+use runtime::logs::ensure_private_dir;
 use rustix::{
     fs::{FlockOperation, flock},
     process::geteuid,
@@ -74,7 +74,7 @@ impl Records {
             Some(runtime) if runtime.is_absolute() => runtime.join("plumeria-sessions"),
             _ => std::env::temp_dir().join(format!("plumeria-sessions-{}", user.as_raw())),
         };
-        let boot = world::internal::boot_id()?;
+        let boot = world::procfs::boot_id()?;
         let prefix = format!("{:032x}-", client.cluster);
         ensure_private_dir(&dir).then_some(Self { dir, prefix, boot })
     }

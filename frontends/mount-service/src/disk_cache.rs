@@ -24,9 +24,8 @@ use blockstore::{
 };
 use bytes::Bytes;
 use client::{
-    Connector,
+    Connector, SnapshotCache,
     failure::{Failure, Outcome},
-    internal::SnapshotCache,
 };
 use crc_fast::CrcAlgorithm;
 use parking_lot::Mutex;
@@ -127,7 +126,7 @@ impl DiskCache {
             plan.client.coordinators.iter().map(|peer| peer.address.to_string()).collect();
         let sum = crc_fast::checksum(CrcAlgorithm::Crc64Nvme, addresses.join(" ").as_bytes());
         let cache = Self { suffix: format!("-{sum:016x}"), ..cache };
-        Ok(client::internal::with_snapshot_cache(connector, Arc::new(cache)))
+        Ok(connector.with_snapshot_cache(Arc::new(cache)))
     }
 }
 
@@ -264,10 +263,7 @@ impl VirtualDisk for CachedDisk {
         None
     }
 
-    fn flow(
-        &self,
-        direction: blockstore::internal::Direction,
-    ) -> Option<blockstore::internal::Flow> {
+    fn flow(&self, direction: blockstore::Direction) -> Option<blockstore::Flow> {
         self.source.flow(direction)
     }
 

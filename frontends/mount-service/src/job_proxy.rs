@@ -16,8 +16,8 @@ use std::{
 };
 
 use client::{config::Client, mount_table::Origin};
-use runtime::{internal::launch, log_file};
-use world::{Task, World, internal::background};
+use runtime::{launch, log_file};
+use world::{Task, World, background};
 
 use super::options::MountOptions;
 

@@ -1,7 +1,6 @@
 //! The life of a mount's daemon: its options, its start, reconnects, the watchdog, reloads and crashes.
 //!
-//! `mount` answers the kernel's requests, and this crate connects it to a cluster. It is no part of the
-//! API, apart from the released items that `server::mounts` exports.
+//! `mount` answers the kernel's requests, and this crate connects it to a cluster.
 #![doc(hidden)]
 #![expect(clippy::disallowed_methods, reason = "this crate manages mounts and processes directly")]
 
@@ -25,7 +24,7 @@ use std::{ffi::OsString, path::PathBuf, sync::Arc, time::Duration};
 use client::{config::Client, failure::Outcome, mount_table::Origin, remote::Remote};
 use monitor::Reporter;
 use runtime::{parent, reporting::Endpoints, session::ClientIdentity};
-use world::{Address, Task, World, internal::background};
+use world::{Address, Task, World, background};
 
 use self::{
     attachment::Attachment,
@@ -40,7 +39,6 @@ use self::{
 const LISTEN_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A validated request for a new mount.
-#[non_exhaustive]
 pub struct Plan {
     /// The mount options.
     pub options: MountOptions,
@@ -178,7 +176,7 @@ pub async fn serve(
 }
 
 /// Serves the option `http` of a mount that was taken over, as soon as the address is free.
-#[world::internal::compile_once]
+#[world::compile_once]
 async fn serve_http(
     world: World,
     address: Address,

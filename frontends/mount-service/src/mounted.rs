@@ -20,7 +20,7 @@ use runtime::{
     session::{ClientIdentity, client_report},
     signals::Shutdown,
 };
-use world::{Task, World, internal::background};
+use world::{Task, World, background};
 
 use super::{
     Plan,
@@ -110,7 +110,7 @@ impl Mounted {
     ///
     /// While connecting, a shutdown signal ends the process immediately. From just before the mount
     /// appears, signals go to the returned [`Shutdown`].
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub(crate) async fn start(
         world: &World,
         access: &Access,
@@ -130,8 +130,7 @@ impl Mounted {
             options.read_only && !predecessor.as_ref().is_some_and(Predecessor::is_writable);
         let connector = identity.connector(world, access, read_only, timeout).await?;
         let connector = connector.with_outage_policy(options.outage_policy());
-        let connector =
-            client::internal::with_previous_versions(connector, options.previous_versions);
+        let connector = connector.with_previous_versions(options.previous_versions);
         let connector = DiskCache::attach(world, connector, plan).await?;
         let subject = Subject::new(&plan.client, connector.volume(), Content::Volume, options);
         let connection = connector.connect().await?;
@@ -250,7 +249,7 @@ impl Mounted {
     }
 
     /// Writes everything back and unmounts, even if files are still open.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn stop(self, listener: &mut Listener, timeout: Duration) -> Outcome {
         self.reconnect_task.abort();
         self.schedule_task.iter().for_each(Task::abort);
@@ -258,7 +257,7 @@ impl Mounted {
         let watchers = listener.watchers.take();
         // After a signal, programs can write until the unmount.
         let is_unmounted = mount.ended().now_or_never().is_some();
-        let was_saved = is_unmounted && fs::internal::is_saved(&mount.fs(), InodeNo::ROOT);
+        let was_saved = is_unmounted && mount.fs().is_saved(InodeNo::ROOT);
         let unmounted = mount.unmount(timeout, true).await;
         let session = self.frontend.session.lock().take();
         if let Some(session) = session {

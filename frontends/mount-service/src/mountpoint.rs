@@ -152,7 +152,7 @@ fn dead_mount(path: &Path) -> Outcome<Option<Mounted>> {
 fn probe(mount: &Mounted) -> Result<Condition, control::Error> {
     let state = control::state(&mount.path, PROBE_TIMEOUT);
     if matches!(state, Err(control::Error::Timeout(_)))
-        && fuse::internal::has_killed_daemon(mount.connection)
+        && fuse::has_killed_daemon(mount.connection)
         && plumeria_mount(&mount.path).is_ok_and(|top| top.as_ref() == Some(mount))
         && fuse::abort(&mount.path).is_ok()
     {

@@ -41,7 +41,6 @@ const CENTURY: Duration = Duration::from_secs(100 * 365 * 86_400);
 
 /// The parsed options of a mount.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct MountOptions {
     /// The option `ro`.
     pub read_only: bool,

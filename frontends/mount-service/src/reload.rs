@@ -19,7 +19,6 @@ const ANSWER_MARGIN: Duration = Duration::from_secs(60);
 
 /// A completed reload.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Reloaded {
     /// The process id of the new daemon, in its own PID namespace.
     pub pid: u32,
@@ -35,7 +34,7 @@ pub struct Reloaded {
 
 /// Makes the daemon of `path` start the installed program, and hand the mount to it. The daemon gives
 /// up after `timeout`, and goes on serving.
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn reload(world: &World, path: &Path, timeout: Duration) -> Outcome<Reloaded> {
     let shown = path.display();
     let Some(mounted) = mountpoint::plumeria_mount(path)? else {
@@ -68,7 +67,7 @@ async fn request(world: &World, daemon: &Channel, timeout: Duration) -> Outcome<
 
 /// What the process of a foreground mount runs after a reload. Standard input is the socket to the
 /// daemons. Standard output is the connection of `plumeria reload`, which waits for it to be closed.
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn supervise(world: &World) -> Outcome {
     let cannot = || "cannot supervise the mount".to_owned();
     let link = std::io::stdin().as_fd().try_clone_to_owned().and_then(Channel::from_descriptor);

@@ -9,7 +9,7 @@ use client::{
 use fs::Fs;
 use monitor::Reporter;
 use runtime::{reporting, session::client_report, signals::Shutdown};
-use world::{Task, World, internal::background};
+use world::{Task, World, background};
 
 use super::{
     Plan,
@@ -43,7 +43,7 @@ pub(crate) async fn serve_snapshot(
 ) -> Outcome {
     let (options, supervision) = (&plan.options, Supervision::of_daemon()?);
     let connector = connector.clone().with_outage_policy(options.outage_policy());
-    let connector = client::internal::with_previous_versions(connector, options.previous_versions);
+    let connector = connector.with_previous_versions(options.previous_versions);
     let connector = DiskCache::attach(world, connector, plan).await?;
     let (fs, content, mut replica) = open(&connector, options).await?;
     let snapshot_id = if let Content::Snapshot(id) = &content { Some(*id) } else { None };

@@ -7,13 +7,13 @@ use metrics::catalog;
 use monitor::{Report, Reporter};
 use parking_lot::Mutex;
 use runtime::{
-    internal::Presence,
+    Presence,
     mount_state::{Condition, LostFile, MountState},
     parent,
     session::client_report,
 };
 use serde_json::json;
-use world::{Task, Time, World, internal::background};
+use world::{Task, Time, World, background};
 
 /// The most lost files that the state names. The log has all.
 const MAX_LOST_FILES: usize = 20;

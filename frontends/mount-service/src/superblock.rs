@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 /// A superblock, which outlives a mount while other mounts or open files use it. Its sysfs directory
 /// is compared by inode, since a new mount may reuse the name.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Superblock {
     directory: PathBuf,
     inode: Option<u64>,

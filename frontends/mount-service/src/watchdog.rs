@@ -11,8 +11,8 @@ use std::{
 
 use fuse::watchdog::{HeartbeatSender, clock};
 use lockservice::{Clerk, Locks as _};
-use runtime::internal::launch;
-use world::{Task, World, internal::background};
+use runtime::launch;
+use world::{Task, World, background};
 
 /// Stands for the lease of a mount that has none: how long its daemon may be frozen.
 const LEASE_WITHOUT_SESSION: Duration = Duration::from_secs(30);

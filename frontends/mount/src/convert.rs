@@ -1,7 +1,7 @@
 //! Conversions between the types of `fuse` and `fs`. `*_in` converts from the kernel, and `*_out`
 //! to the kernel.
 
-use fs::{ByteRange, LockOutcome, LockOwner, LockRequest, Mode, internal::FileError};
+use fs::{ByteRange, FileError, LockOutcome, LockOwner, LockRequest, Mode};
 use fuse::{Errno, FileLock, Ino, LockKind};
 
 pub(crate) fn ino_in(ino: Ino) -> fs::InodeNo {

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use fuse::internal::DirtyLimit;
+use fuse::DirtyLimit;
 use futures_util::future::join_all;
 use tokio::sync::Notify;
 use world::{Time, World};
@@ -82,9 +82,9 @@ pub(crate) async fn supervise(
     let mut last_level = Level::Low;
     while let Some((mounted, invalidator)) = mounted.upgrade().zip(invalidator.upgrade()) {
         let fs = mounted.fs();
-        let (level, bytes) = policy.review(fs::internal::lease_left(&fs), world.clock.now());
+        let (level, bytes) = policy.review(fs.lease_left(), world.clock.now());
         if limit.is_served() {
-            limit.set(bytes.min(fs::internal::kernel_dirty_limit(&fs)), level == Level::Raised);
+            limit.set(bytes.min(fs.kernel_dirty_limit()), level == Level::Raised);
             if last_level == Level::Raised && level == Level::Overdue {
                 drop_dirty_pages(&mounted, &invalidator).await;
             }

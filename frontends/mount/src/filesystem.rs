@@ -10,14 +10,11 @@ mod xattrs;
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use fs::{
-    Fs, LockOwner,
-    internal::{Changes, FileError},
-};
+use fs::{Changes, FileError, Fs, LockOwner};
 use fuse::{
-    Allocate, Attributes, Caller, DirEntry, Entry, FileLock, FileSystem, Found, Ino, Interrupted,
-    NewNode, OpenFlags, Opened, Operation, Process, RenameFlags, Result, SetAttributes, Space,
-    Whence, WriteOptions, XattrMode, internal::CopyRange,
+    Allocate, Attributes, Caller, CopyRange, DirEntry, Entry, FileLock, FileSystem, Found, Ino,
+    Interrupted, NewNode, OpenFlags, Opened, Operation, Process, RenameFlags, Result,
+    SetAttributes, Space, Whence, WriteOptions, XattrMode,
 };
 use parking_lot::Mutex;
 use world::{Wall, World};
@@ -121,7 +118,7 @@ impl MountedFs {
 }
 
 fn calling_process() -> Process {
-    fuse::internal::current_call().map_or(Process::UNKNOWN, |call| call.process)
+    fuse::current_call().map_or(Process::UNKNOWN, |call| call.process)
 }
 
 #[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
@@ -134,7 +131,7 @@ impl FileSystem for MountedFs {
         self.fs().last_write_back_progress().map_or(0, |time| time.0)
     }
 
-    fn failing_early(&self, call: fuse::internal::Call) {
+    fn failing_early(&self, call: fuse::Call) {
         // The kernel assumes that a failed copy has changed nothing.
         let copied = (call.operation == Operation::CopyRange).then_some(FileRange::ALL);
         if let Some(range) = self.pages.in_flight.take_write(call.ino, call.id).or(copied) {

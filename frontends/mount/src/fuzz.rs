@@ -21,7 +21,7 @@ const FIRST_FORMAT: &str = "\
     080210011a01612001521a0a06080710021802120408021001180122040802180128013001";
 
 fn first_format() -> Vec<u8> {
-    world::internal::hex::decode_all(FIRST_FORMAT).unwrap_or_default()
+    world::hex::decode_all(FIRST_FORMAT).unwrap_or_default()
 }
 
 fn handover(input: &[u8]) -> Option<()> {

@@ -104,7 +104,7 @@ impl<'a> Pause<'a> {
 
     /// Waits for the running invalidations, without a deadline. Returns the FUSE device and an encoded
     /// [`MountState`], which includes `fs`.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn save(&self, fs: &FsState) -> (BorrowedFd<'a>, Vec<u8>) {
         let (session, mounted) = (&self.mount.session, &self.mount.mounted);
         assert_eq!(self.step, Step::Paused, "a running request would change the saved state");
@@ -158,7 +158,7 @@ impl Drop for Pause<'_> {
 ///
 /// # Errors
 /// If the connection cannot be continued. The other daemon can then go on.
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn take_over(
     world: &World,
     fs: Arc<Fs>,

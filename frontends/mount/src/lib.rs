@@ -9,18 +9,15 @@
 //! connects the parts, and [`handover`] passes them to another daemon.
 
 mod advisory_locks;
-mod bug;
+pub mod bug;
 mod convert;
 mod descriptors;
 mod dirty_pages;
 mod error;
 mod filesystem;
-#[doc(hidden)]
 pub mod fuzz;
 pub mod handover;
 mod held_writes;
-#[doc(hidden)]
-pub mod internal;
 mod kernel_cache;
 mod lifecycle;
 mod lock_owners;
@@ -38,7 +35,9 @@ mod tool_requests;
 pub use error::Error;
 pub use fs::control;
 pub use fuse::{Ended, ExtraOptions, Ino, Options, Restriction, abort, mounted, mounts, unmount};
+pub use kernel_cache::lifetimes::Suspension;
 pub use lifecycle::{Mount, Stats, serve, serve_with};
+pub use memory::dedicate_process;
 pub use monitoring::Monitor;
 pub use status::{LossKind, Losses, LostFile, State, Status};
 pub use subdir::open_subdir;

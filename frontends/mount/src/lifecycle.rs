@@ -11,8 +11,9 @@ use fs::Fs;
 use fuse::{Ended, ExtraOptions, MountFlags, Options, Session};
 use parking_lot::RwLock;
 use tokio::sync::watch;
-use world::{World, internal::background};
+use world::{World, background};
 
+use crate::kernel_cache::lifetimes::{Expiry, Suspension};
 use crate::{
     advisory_locks::AdvisoryLocks,
     convert::ino_in,
@@ -37,6 +38,8 @@ use crate::{
     teardown::Teardown,
     tool_requests::ToolRequests,
 };
+use fuse::InvalidationTimeout;
+use world::Time;
 
 /// An invalidation can only be blocked by a request, so it gets this much longer than a request.
 const INVALIDATE_MARGIN: Duration = Duration::from_secs(60);
@@ -71,7 +74,7 @@ pub async fn serve(
 ///
 /// # Errors
 /// As for [`serve`].
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn serve_with(
     world: &World,
     fs: Arc<Fs>,
@@ -232,13 +235,13 @@ impl Mount {
         if let Some(connection) = session.connection() {
             mounted.kernel.connection.get_or_init(|| connection);
         }
-        mounted.replies.walks.walkers.get_or_init(|| fuse::internal::walkers(&session));
+        mounted.replies.walks.walkers.get_or_init(|| session.walkers());
         let supervise =
             memory::supervise(world.clone(), Arc::downgrade(&mounted), session.notifier());
         background::spawn(world, "mount memory", supervise);
-        fuse::internal::limit_unanswered_writes(&session, fs.cache_capacity());
+        session.limit_unanswered_writes(fs.cache_capacity());
         let invalidator = connect_caches(&mounted, Arc::new(Linux::new(world, &session)));
-        if let Some(limit) = fuse::internal::dirty_limit(&session) {
+        if let Some(limit) = session.dirty_limit() {
             let supervise = dirty_pages::supervise(
                 world.clone(),
                 Arc::downgrade(&mounted),
@@ -280,7 +283,7 @@ impl Mount {
     /// # Errors
     /// [`fuse::Error::Busy`] without `force`: the mount stays in place, unchanged. After any other
     /// error, such as failed write-back or exceeding `timeout`, the file system is unmounted.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn unmount(&self, timeout: Duration, force: bool) -> Result<(), Error> {
         let (world, held_writes) = (&self.mounted.world, &self.mounted.sessions.held_writes);
         let written = world.until(world.clock.now() + timeout, held_writes.wait_for_all()).await;
@@ -339,7 +342,7 @@ impl Mount {
     ///
     /// # Errors
     /// If an open file cannot be reached. `next` is not installed then.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn replace_fs(&self, next: Arc<Fs>) -> Result<(), fs::Error> {
         apply_flags(&next, *self.session.flags().borrow());
         if self.mounted_read_only {
@@ -391,6 +394,45 @@ impl Mount {
             epochs: 0,
             known: self.invalidator.lookups.count() as u64,
         }
+    }
+
+    /// Makes all that the kernel caches end with the lease, for as long as the result exists. Call this
+    /// before a handover: the successor may be unable to remove such names.
+    ///
+    /// # Errors
+    /// If a directory is still locked in the kernel at `deadline`.
+    pub async fn end_long_lifetimes(
+        &self,
+        deadline: Time,
+    ) -> Result<Suspension<'_>, InvalidationTimeout> {
+        let (mounted, notifier) = (&self.mounted, &self.invalidator.notifier);
+        let kernel = Expiry { world: &mounted.world, notifier, names: &mounted.replies.names };
+        mounted.replies.lifetimes.suspend(&kernel, &mounted.lookups, deadline).await
+    }
+
+    /// Writes the whole mount back, once the result is awaited.
+    ///
+    /// # Errors
+    /// If the write-back fails. [`Self::loss_check`] reports the changes that were lost earlier.
+    pub fn write_back(&self) -> impl Future<Output = fuse::Result<()>> + Send + use<> {
+        let sessions = Arc::clone(&self.mounted.sessions);
+        async move { sessions.sync_mount().await }
+    }
+
+    /// A function that returns whether the mount has lost changes since this call, or has an earlier
+    /// loss that no sync has reported.
+    pub fn loss_check(&self) -> impl Fn() -> bool + Send + Sync + use<> {
+        let sessions = Arc::clone(&self.mounted.sessions);
+        let before = sessions.status().losses.sessions;
+        move || {
+            sessions.descriptors.has_unreported_loss() || sessions.status().losses.sessions > before
+        }
+    }
+
+    /// A function that returns how the mount serves hidden readers at that moment.
+    pub fn read_path(&self) -> impl Fn() -> fs::ReadPath + Send + Sync + use<> {
+        let kernel = Arc::downgrade(&self.mounted.kernel);
+        move || kernel.upgrade().map(|it| it.read_path()).unwrap_or_default()
     }
 }
 

@@ -11,10 +11,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use fuse::{
-    Ino, Operation, Process,
-    internal::{Call, FileUsers, current_call},
-};
+use fuse::{Call, FileUsers, Ino, Operation, Process, current_call};
 use parking_lot::Mutex;
 use world::World;
 
@@ -158,7 +155,7 @@ impl LostLocks {
 
 #[cfg(test)]
 mod tests {
-    use world::internal::testing::{sleep, test_world, virtual_time};
+    use world::testing::{sleep, test_world, virtual_time};
 
     use super::*;
 

@@ -14,7 +14,7 @@ use std::{
 
 use fs::Stats;
 use fuse::Notifier;
-use world::{World, heap, internal::buffer::limit_idle_buffers};
+use world::{World, buffer::limit_idle_buffers, heap};
 
 use crate::filesystem::MountedFs;
 
@@ -61,7 +61,7 @@ pub(crate) async fn supervise(world: World, mounted: Weak<MountedFs>, notifier: 
         // A reconnect holds the write lock.
         let Some(fs) = mounted.sessions.fs.try_read().map(|fs| fs.clone()) else { continue };
         // A late request needs the record of the name that its caller has found.
-        if !fuse::internal::delays_requests(&notifier) {
+        if !notifier.delays_requests() {
             mounted
                 .replies
                 .names

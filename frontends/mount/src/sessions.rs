@@ -12,17 +12,14 @@ use std::{
 };
 
 use bytes::Bytes;
-use fs::{
-    Fs,
-    internal::{FileError, FileId, expecting},
-};
+use fs::{FileError, FileId, Fs, expecting};
 use fuse::{Errno, Ino, Result};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
 use world::{Time, World};
 
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     convert::{error_out, ino_in},
     descriptors::{Descriptors, OpenFile},
     held_writes::HeldWrites,
@@ -128,7 +125,7 @@ impl Sessions {
     {
         assert!(inodes.len() <= 2, "no request names more inodes");
         let known = [0, 1].map(|index| self.known.file(*inodes.get(index)?));
-        let known = if InternalBug::GenerationIgnored.is_enabled() { [None; 2] } else { known };
+        let known = if Bug::GenerationIgnored.is_enabled() { [None; 2] } else { known };
         let mut fs = self.fs();
         for ino in inodes {
             if self.held_writes.contains(*ino) {

@@ -6,7 +6,6 @@ use world::{Time, Wall};
 
 /// The condition of a mount.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Status {
     /// Whether calls are served.
     pub state: State,
@@ -16,7 +15,6 @@ pub struct Status {
 
 /// Whether a mount serves calls.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum State {
     /// Calls are served.
     Serving,
@@ -37,7 +35,6 @@ pub enum State {
 
 /// What the lost sessions of a mount have cost.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Losses {
     /// The descriptors that fail and are still open.
     pub failed_descriptors: u64,
@@ -51,7 +48,6 @@ pub struct Losses {
 
 /// A file or directory that a lost session has affected.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct LostFile {
     /// The path from the root of the mount, or the inode number if no name is known.
     pub path: String,
@@ -65,7 +61,6 @@ pub struct LostFile {
 
 /// What a file has lost. Of several kinds, the last one is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum LossKind {
     /// Advisory locks.
     Locks,

@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use fs::internal::{SnapshotListing, UndoReply};
+use fs::{SnapshotListing, UndoReply};
 use fuse::{Errno, Ino, Result};
 
 use crate::{
@@ -77,22 +77,19 @@ impl ToolRequests {
             }
             return Ok(describe(&status).into());
         }
-        if name == fs::internal::SAVED.as_bytes() {
-            let is_saved = self.sessions.held_writes.is_empty()
-                && fs::internal::is_saved(&self.sessions.fs(), ino_in(ino));
+        if name == control::SAVED.as_bytes() {
+            let is_saved =
+                self.sessions.held_writes.is_empty() && self.sessions.fs().is_saved(ino_in(ino));
             return is_saved.then(Bytes::new).ok_or(Errno::NODATA);
         }
         if let Some(after) = name.strip_prefix(SnapshotListing::ATTRIBUTE.as_bytes()) {
-            return encode_listing(
-                fs::internal::snapshot_listing(&self.sessions.fs()).await,
-                after,
-            );
+            return encode_listing(self.sessions.fs().snapshot_listing().await, after);
         }
         if let Some(after) = name.strip_prefix(SnapshotListing::UNDO_ATTRIBUTE.as_bytes()) {
-            return encode_listing(fs::internal::undo_listing(&self.sessions.fs()).await, after);
+            return encode_listing(self.sessions.fs().undo_listing().await, after);
         }
         if name == UndoReply::ATTRIBUTE.as_bytes() {
-            return Ok(fs::internal::take_undo_snapshot(&self.sessions.fs()).await.encode().into());
+            return Ok(self.sessions.fs().take_undo_snapshot().await.encode().into());
         }
         if name == control::QUOTA.as_bytes() {
             return self.describe_quota(ino).await;
@@ -107,10 +104,10 @@ impl ToolRequests {
         if name == control::SYNC.as_bytes() {
             return self.write_back(Descriptors::take_unreported_loss).await;
         }
-        if name == fs::internal::WRITE_BACK.as_bytes() {
+        if name == control::WRITE_BACK.as_bytes() {
             return self.write_back(Descriptors::has_unreported_loss).await;
         }
-        if name == fs::internal::ACKNOWLEDGE_LOSS.as_bytes() {
+        if name == control::ACKNOWLEDGE_LOSS.as_bytes() {
             self.sessions.descriptors.take_unreported_loss();
             return Ok(Bytes::new());
         }

@@ -23,7 +23,7 @@ use mount::{Error, Mount, Options};
 use tokio::runtime::Runtime;
 use world::{
     World,
-    internal::testing::{DEADLINE, block_until, test_world},
+    testing::{DEADLINE, block_until, test_world},
 };
 
 struct Volume {

@@ -35,12 +35,12 @@ pub(crate) trait BlockIndex: Send + Sync {
 #[async_trait]
 impl BlockIndex for Client {
     async fn stored(&self, chunk: u64) -> Result<Vec<Range<u64>>, ListError> {
-        let ranges = blockstore::internal::stored_blocks(self, chunk).await?;
+        let ranges = self.stored_blocks(chunk, false).await?;
         Ok(ranges.iter().map(|range| range.offset..range.end()).collect())
     }
 
     async fn own(&self, chunk: u64) -> Result<Vec<Range<u64>>, ListError> {
-        let ranges = blockstore::internal::own_blocks(self, chunk).await?;
+        let ranges = self.stored_blocks(chunk, true).await?;
         Ok(ranges.iter().map(|range| range.offset..range.end()).collect())
     }
 }

@@ -9,13 +9,15 @@ use std::{
 };
 
 use async_trait::async_trait;
-use blockstore::{BLOCK, Durability, Error, Offset, PAGE, SECTOR, VirtualDisk, internal::Credit};
+use blockstore::{BLOCK, Credit, Durability, Error, Offset, PAGE, SECTOR, VirtualDisk};
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::sync::{RwLock, RwLockWriteGuard};
 use world::World;
 
 use crate::allocation::Allocation;
+use crate::allocation::OtherWriter;
+use blockstore::client::Client;
 
 /// A device that needs space asks for enough to write this much in the same pattern.
 const TARGET_CREDIT: u64 = 256 << 20;
@@ -227,6 +229,20 @@ impl Device {
             self.has_unsettled_change.store(false, Ordering::SeqCst);
         }
         Ok(())
+    }
+
+    /// Makes the device report its holes. `blocks` is a client of the view that the device serves.
+    #[must_use]
+    pub fn report_holes(mut self, blocks: Arc<Client>, writer: OtherWriter) -> Device {
+        self.allocation = Some(Allocation::new(blocks, writer));
+        self
+    }
+
+    /// Makes all reads of the device fail once `content` is replaced. Each read asks it.
+    #[must_use]
+    pub fn fail_after_replacement(mut self, content: Box<dyn Content>) -> Device {
+        self.content = Some(content);
+        self
     }
 }
 

@@ -15,7 +15,6 @@
 
 mod allocation;
 mod device;
-#[doc(hidden)]
 pub mod fuzz;
 mod handshake;
 mod protocol;
@@ -23,30 +22,7 @@ mod server;
 #[cfg(test)]
 mod tests;
 
+pub use allocation::OtherWriter;
+pub use device::Content;
 pub use device::{Access, Device, MAX_SIZE};
 pub use server::serve;
-
-/// Items for Plumeria's own crates. They are no part of the API.
-#[doc(hidden)]
-pub mod internal {
-    use std::sync::Arc;
-
-    use blockstore::client::Client;
-
-    use crate::{Device, allocation::Allocation};
-    pub use crate::{allocation::OtherWriter, device::Content};
-
-    /// Makes `device` report its holes. `blocks` is a client of the view that the device serves.
-    #[must_use]
-    pub fn report_holes(mut device: Device, blocks: Arc<Client>, writer: OtherWriter) -> Device {
-        device.allocation = Some(Allocation::new(blocks, writer));
-        device
-    }
-
-    /// Makes all reads of `device` fail once `content` is replaced. Each read asks it.
-    #[must_use]
-    pub fn fail_after_replacement(mut device: Device, content: Box<dyn Content>) -> Device {
-        device.content = Some(content);
-        device
-    }
-}

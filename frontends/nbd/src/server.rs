@@ -38,7 +38,7 @@ const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Serves `device` to the clients of `listener`, until the future is dropped. Call
 /// [`Device::close`] afterwards.
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn serve(listener: &dyn Listener, device: &Device) {
     let server = Server { device };
     let accept = async |()| loop {

@@ -4,7 +4,7 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use client::failure::{Failure, Outcome};
 use s3::Certificate;
-use world::{World, internal::background};
+use world::{World, background};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -40,7 +40,7 @@ fn is_admin(world: &World) -> bool {
 impl KeyStore {
     /// The keys of the volume of `client`.
     pub async fn open(world: &World, client: &Client, timeout: Duration) -> Outcome<Self> {
-        let catalog = client::internal::catalog(world, client, timeout)?;
+        let catalog = client::catalog(world, client, timeout)?;
         if !is_admin(world) {
             let message = "this node may not manage access keys: use one with the role admin";
             return Err(Failure::new(Kind::Failed, message));
@@ -65,15 +65,8 @@ impl KeyStore {
     pub async fn add(&self, key: &AccessKey) -> Outcome {
         if self.client.tls.is_some() {
             let (world, timeout) = (&self.world, self.timeout);
-            let current = client::internal::current_client(world, &self.client, timeout).await?;
-            client::internal::wait_for_version(
-                world,
-                &current,
-                VERSION,
-                "hide access keys",
-                timeout,
-            )
-            .await?;
+            let current = client::current_client(world, &self.client, timeout).await?;
+            client::wait_for_version(world, &current, VERSION, "hide access keys", timeout).await?;
         }
         Ok(self.catalog.add_access_key(self.volume(), key).await?)
     }
@@ -141,8 +134,7 @@ impl Source {
             Some(enrollment) => enrollment,
             None => {
                 let current =
-                    client::internal::current_client(&self.world, &self.client, FETCH_TIMEOUT)
-                        .await?;
+                    client::current_client(&self.world, &self.client, FETCH_TIMEOUT).await?;
                 let addresses: Vec<Address> =
                     current.coordinators.into_iter().map(|peer| peer.address).collect();
                 EnrollmentClient::new(&self.world, ClusterId(self.client.cluster), &addresses)

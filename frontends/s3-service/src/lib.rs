@@ -1,8 +1,6 @@
 //! The S3 gateway role: serves a volume over S3, and reconnects after a lost session.
 //!
 //! To the cluster a gateway is a mount. It has a cache, a journal and a session of that kind.
-//!
-//! This crate is no part of the API, apart from the released items that `server::gateway` exports.
 #![doc(hidden)]
 #![expect(clippy::disallowed_methods, reason = "the certificate is in this machine's own files")]
 
@@ -37,7 +35,7 @@ use runtime::{
 use s3::{Keys, Objects, Server, ServerOptions};
 use tokio::sync::Notify;
 use wire::Role;
-use world::{Address, Task, World, internal::background};
+use world::{Address, Task, World, background};
 
 use self::{certificate::CertificateFiles, keys::Source, state::State};
 
@@ -47,7 +45,6 @@ pub const DEFAULT_PORT: u16 = 9000;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The settings of a gateway.
-#[non_exhaustive]
 pub struct Settings {
     /// Needs `tls` unless it is a loopback address.
     pub listen: SocketAddr,
@@ -117,7 +114,7 @@ struct Session {
 
 impl Gateway {
     /// Connects to the volume of `access`, and starts serving.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn start(
         world: &World,
         client: &config::Client,
@@ -207,8 +204,8 @@ impl Gateway {
 /// Identifies this boot of this machine, and the network namespace. Only one process there can
 /// listen on an address, so a successful bind proves that the previous gateway is dead.
 fn network_id() -> Option<u64> {
-    let boot = world::internal::boot_id()?.into_bytes();
-    let namespace = world::internal::procfs::Task::own().link("ns/net")?;
+    let boot = world::procfs::boot_id()?.into_bytes();
+    let namespace = world::procfs::Task::own().link("ns/net")?;
     let mut hasher = DefaultHasher::new();
     (boot, namespace, identity::host_name()).hash(&mut hasher);
     Some(hasher.finish())

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use fs::internal::{FileError, is_outage};
+use fs::{FileError, is_outage};
 use http::StatusCode;
 use s3s::S3Error;
 pub(crate) use s3s::S3ErrorCode as Code;

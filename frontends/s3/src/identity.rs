@@ -4,7 +4,6 @@ use fs::permissions::User;
 
 /// The rights of an access key. Authentication puts it into the extensions of each request.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Identity {
     /// The user whose file permissions apply, and who owns new files.
     pub user: User,

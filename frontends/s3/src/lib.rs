@@ -24,7 +24,6 @@ mod checksum;
 mod cleanup;
 mod conditions;
 mod error;
-#[doc(hidden)]
 pub mod fuzz;
 mod hashes;
 mod headers;

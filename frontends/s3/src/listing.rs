@@ -250,7 +250,7 @@ async fn load_object(
         }
     };
     match load().await {
-        Err(Error::Fs(error)) if fs::internal::is_damage(&error) => Ok(Some((key, None))),
+        Err(Error::Fs(error)) if error.is_damage() => Ok(Some((key, None))),
         object => Ok(object?.map(|object| (key, Some(object)))),
     }
 }

@@ -4,9 +4,7 @@
 use std::{iter::successors, ops::Deref, sync::Arc};
 
 use fs::{
-    Attributes, Caller, EntryChange, Fs, InodeNo,
-    internal::{FileError, FileId, Handle},
-    permissions::User,
+    Attributes, Caller, EntryChange, FileError, FileId, Fs, Handle, InodeNo, permissions::User,
 };
 
 use crate::error::{Error, Result};

@@ -18,7 +18,7 @@ use std::{sync::Arc, time::Duration};
 use fs::{Fs, permissions::SEARCH};
 use parking_lot::RwLock;
 use s3s::{S3Request, dto::Owner};
-use world::{World, internal::background};
+use world::{World, background};
 
 pub(crate) use self::{api::Unparsed, multipart::LateFailure};
 use crate::{
@@ -42,7 +42,6 @@ const NULL_VERSION: &str = "null";
 
 /// The settings of [`Objects`].
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Options {
     /// A multipart upload that gets no part for this long is removed.
     pub upload_expiry: Duration,
@@ -114,7 +113,7 @@ impl Objects {
     }
 
     /// Removes abandoned multipart uploads, now and then periodically. Never returns.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn run_cleanup(&self) {
         let expiry = self.options.upload_expiry;
         loop {

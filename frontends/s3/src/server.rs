@@ -20,7 +20,7 @@ use std::{sync::Arc, time::Duration};
 
 use s3s::service::S3Service;
 use wire::Acceptor;
-use world::{Listener, Task, Time, World, internal::background, watch};
+use world::{Listener, Task, Time, World, background, watch};
 
 use self::{
     auth::{Authenticator, Gate},
@@ -39,7 +39,6 @@ use crate::{
 
 /// The settings of a [`Server`].
 #[derive(Clone)]
-#[non_exhaustive]
 pub struct ServerOptions {
     /// Serve HTTPS with this certificate.
     pub certificate: Option<Arc<Certificate>>,

@@ -11,7 +11,7 @@ pub(crate) struct Version {
     generation: u64,
     pub(crate) size: u64,
     pub(crate) mtime: Wall,
-    /// See [`fs::internal::Handle::stamped_attributes`].
+    /// See [`fs::Handle::stamped_attributes`].
     stamp: Wall,
 }
 

@@ -4,10 +4,7 @@ use std::{mem::take, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use fs::{
-    Allocate,
-    internal::{FileId, Handle},
-};
+use fs::{Allocate, FileId, Handle};
 use futures_util::future::join3;
 use world::World;
 

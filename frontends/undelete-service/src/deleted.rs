@@ -10,10 +10,7 @@ use std::{
 };
 
 use client::failure::{Kind, OrFail as _, Outcome};
-use fs::{
-    InodeNo,
-    internal::{ListedSnapshot, without_snapshot},
-};
+use fs::{InodeNo, ListedSnapshot};
 
 use crate::{
     node::Node,
@@ -111,7 +108,7 @@ impl<'a> Search<'a, '_> {
         snapshot: &'a ListedSnapshot,
     ) -> io::Result<Vec<OsString>> {
         let it = &directory.metadata;
-        let state = (without_snapshot(InodeNo(it.ino())), it.ctime(), it.ctime_nsec());
+        let state = (InodeNo(it.ino()).without_snapshot(), it.ctime(), it.ctime_nsec());
         if let Some(seen) = self.seen.get(path).filter(|seen| seen.state == state) {
             return Ok(seen.subdirectories.clone());
         }

@@ -1,7 +1,7 @@
 //! Finds the earlier versions of files in a volume's snapshots, and brings them back.
 //!
 //! Everything goes through a mount, so the kernel applies the caller's rights, and no key is needed.
-//! Only `plumeria` uses this crate. It is no part of the API.
+//! Only `plumeria` uses this crate.
 #![doc(hidden)]
 
 mod attributes;
@@ -16,7 +16,7 @@ mod versions;
 mod way_back;
 
 pub use deleted::{Missing, MissingTree};
-pub use fs::internal::ListedSnapshot;
+pub use fs::ListedSnapshot;
 pub use node::Node;
 pub use restore::{Change, Names, Plan, Progress, Reason, Restore, Restored, Saved, Undo};
 pub use subject::Subject;

@@ -16,7 +16,7 @@ use rustix::{
     fs::{AtFlags, readlinkat, symlinkat, unlinkat},
     io::Errno,
 };
-use world::internal::hex;
+use world::hex;
 
 use crate::node::{Node, RESERVED_PREFIX};
 

@@ -102,7 +102,7 @@ impl Node {
 
     /// A path that leads to this very file, also if it is a symbolic link or has no name.
     pub(crate) fn path(&self) -> PathBuf {
-        world::internal::procfs::descriptor_path(&self.handle)
+        world::procfs::descriptor_path(&self.handle)
     }
 
     /// The descriptor. It can be read or written only if [`Self::new`] got such a one.

@@ -24,9 +24,9 @@ use std::{
 };
 
 use client::failure::{Failure, Kind, OrFail as _, Outcome};
-use fs::internal::ListedSnapshot;
+use fs::ListedSnapshot;
 use parking_lot::Mutex;
-use runtime::internal::canonicalize;
+use runtime::canonicalize;
 
 use self::{
     directory::Directory,

@@ -11,11 +11,8 @@ use client::{
     failure::{Failure, Kind, OrFail as _, Outcome},
     mount_table,
 };
-use fs::{
-    InodeNo,
-    internal::{ListedSnapshot, SnapshotListing},
-};
-use runtime::{control, internal::canonicalize_existing};
+use fs::{InodeNo, ListedSnapshot, SnapshotListing};
+use runtime::{canonicalize_existing, control};
 use rustix::io::Errno;
 
 use crate::{

@@ -9,10 +9,7 @@ use std::{
 };
 
 use client::failure::{Kind, OrFail as _, Outcome};
-use fs::{
-    InodeNo,
-    internal::{ListedSnapshot, without_snapshot},
-};
+use fs::{InodeNo, ListedSnapshot};
 use rustix::{fs::readlinkat, io::Errno};
 
 use crate::{
@@ -87,7 +84,7 @@ pub(crate) fn is_damage(error: &io::Error) -> bool {
 
 /// Whether nothing has changed between two views of a file.
 fn is_unchanged(one: &Metadata, other: &Metadata) -> bool {
-    let state = |it: &Metadata| (without_snapshot(InodeNo(it.ino())), it.ctime(), it.ctime_nsec());
+    let state = |it: &Metadata| (InodeNo(it.ino()).without_snapshot(), it.ctime(), it.ctime_nsec());
     state(one) == state(other) && attributes::summary(one) == attributes::summary(other)
 }
 
@@ -220,7 +217,7 @@ impl<'a> History<'a> {
     pub fn restored(&self) -> Outcome<Option<&Version<'a>>> {
         let current = self.current.as_ref().filter(|it| !it.metadata.is_dir());
         let Some(current) = current else { return Ok(None) };
-        let identity = |it: &Metadata| (without_snapshot(InodeNo(it.ino())), it.created().ok());
+        let identity = |it: &Metadata| (InodeNo(it.ino()).without_snapshot(), it.created().ok());
         for version in &self.versions {
             let snapshot = version.snapshots[0];
             let is_source = || match self.subject.find_in(snapshot)? {

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use fs::internal::{ListedSnapshot, UndoReply};
-use runtime::{control, internal::launch};
+use fs::{ListedSnapshot, UndoReply};
+use runtime::{control, launch};
 use rustix::io::Errno;
 
 use crate::{newer::is_same, subject::Subject};

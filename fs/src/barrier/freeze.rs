@@ -28,7 +28,7 @@ impl<'a> Freeze<'a> {
     ///
     /// # Errors
     /// [`Error::Format`], which names the clients, while one of version 4 is connected.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn prepare(world: &'a World, locks: &'a dyn Locks) -> Result<Self, Error> {
         for span in Features::client_locks(false) {
             drop(locks.acquire(span, span, Mode::Shared).await?);
@@ -68,7 +68,7 @@ impl<'a> Freeze<'a> {
     ///
     /// # Errors
     /// If the lock service fails.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn write_back(&mut self) -> Result<(), Error> {
         self.acquire(LOCK_BEFORE_BARRIER).await
     }

@@ -17,7 +17,7 @@ use futures_util::{StreamExt, TryStreamExt, future::try_join_all, stream};
 use lockservice::{Mode, Name};
 
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     cache::state::{
         entry::{CachedInode, Content},
         file_pages::address,
@@ -112,7 +112,7 @@ impl Loader {
     /// is too late, because its previous holder may have written in between.
     fn held_before(&self, ticket: &Ticket, locks: impl Iterator<Item = Name>) -> BTreeSet<Name> {
         let state = self.ctx.state.lock();
-        let ignore_order = bug::is_enabled(Bug::KeepEarlyLoads);
+        let ignore_order = Bug::KeepEarlyLoads.is_enabled();
         locks.filter(|lock| ignore_order || self.is_still_held(&state, ticket, *lock)).collect()
     }
 
@@ -120,7 +120,7 @@ impl Loader {
     fn is_still_held(&self, state: &State, ticket: &Ticket, lock: Name) -> bool {
         let gates = &state.gates;
         let is_unrevoked = match ticket.access {
-            _ if bug::is_enabled(Bug::KeepOldLoads) => true,
+            _ if Bug::KeepOldLoads.is_enabled() => true,
             // The revocation waits for this load, so rejecting it would block both.
             Access::Finish => gates.kept_since(&ticket.gates, lock),
             Access::Operation | Access::Io | Access::Plan => {

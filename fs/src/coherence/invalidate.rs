@@ -14,7 +14,7 @@ use futures_util::{StreamExt, stream};
 use lockservice::{Mode, Span};
 
 use crate::{
-    bug::{self, Bug, InternalBug},
+    bug::Bug,
     context::Context,
     kernel::{KernelCache, MAX_IO_PAUSE},
     layout::{geometry::InodeNo, inode::FileType},
@@ -85,7 +85,7 @@ impl Invalidator {
         only_mapped: bool,
     ) {
         let kernel = self.ctx.kernel.read().clone();
-        let Some(kernel) = kernel.filter(|_| !bug::is_enabled(Bug::KernelKeeps)) else { return };
+        let Some(kernel) = kernel.filter(|_| !Bug::KernelKeeps.is_enabled()) else { return };
         let mut was_paused = false;
         for round in 0.. {
             tracing::debug!(?span, round, "invalidating the kernel cache");
@@ -186,7 +186,7 @@ impl Invalidator {
             state.mappable_pages.begin_drop(ino)
         };
         let kernel = self.ctx.kernel.read().clone();
-        if let Some(kernel) = kernel.filter(|_| !InternalBug::MappablePagesKept.is_enabled()) {
+        if let Some(kernel) = kernel.filter(|_| !Bug::MappablePagesKept.is_enabled()) {
             self.invalidate_inodes(&*kernel, vec![ino]).await;
         }
         self.ctx.state.lock().mappable_pages.finish_drop(ino, id);

@@ -1,6 +1,6 @@
 //! Starts the work that frees cache memory, and admits writers. `state::memory` sets the shares.
 
-use blockstore::internal::Direction;
+use blockstore::Direction;
 use world::Time;
 
 use crate::{

@@ -5,7 +5,7 @@ use blockstore::Offset;
 use futures_util::{TryStreamExt, stream};
 
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     context::Context,
     disk::{MAX_CONCURRENT_WRITES, WhenFull},
     error::Error,
@@ -83,7 +83,7 @@ impl Context {
         work: impl Future<Output = Result<T, Error>> + Send,
     ) -> Result<T, Error> {
         let result = work.await;
-        if result.is_err() && !InternalBug::AbandonedWritesContinue.is_enabled() {
+        if result.is_err() && !Bug::AbandonedWritesContinue.is_enabled() {
             // A flush that fails has waited for them too, unless the mount has stopped.
             let _ = self.retry_io(|| self.disk.flush()).await;
         }

@@ -6,7 +6,6 @@ use crate::layout::features::Features;
 
 /// The class of a refusal, from [`crate::Error::refusal`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum RefusalKind {
     /// A change would exceed a limit of a directory quota (`EDQUOT`).
     QuotaExceeded,

@@ -10,7 +10,7 @@ use crate::{
 #[expect(clippy::missing_errors_doc, reason = "each method fails as the system call of its name")]
 impl View<'_> {
     /// Creates `node` under a name that does not exist.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn make(&self, parent: &Handle, name: &[u8], node: Node) -> Result<(), FileError> {
         parent.require(self.user, WRITE | SEARCH).await?;
         let entry = Changes(self.fs).make(parent.ino(), name, node, self.caller).await?;
@@ -19,7 +19,7 @@ impl View<'_> {
     }
 
     /// Creates and opens a regular file under a name that does not exist.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn create(
         &self,
         parent: &Handle,
@@ -33,7 +33,7 @@ impl View<'_> {
     }
 
     /// Opens the directory `name`, and creates it first if it is missing.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn make_directory(
         &self,
         parent: &Handle,
@@ -62,7 +62,7 @@ impl View<'_> {
     }
 
     /// Renames an entry atomically, and replaces what `to` names.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn rename(&self, from: Place, to: Place) -> Result<(), FileError> {
         let moved = from.found.ok_or(Error::NotFound)?;
         let Place { parent, name, mut found } = to;
@@ -99,7 +99,7 @@ impl View<'_> {
         self.remove_entry(&place.parent, &place.name, found, is_directory).await
     }
 
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub(super) async fn remove_entry(
         &self,
         parent: &Handle,

@@ -42,7 +42,7 @@ impl Handle {
     }
 
     /// Opens an inode by its number.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn open(fs: &Fs, ino: InodeNo) -> Result<Self, Error> {
         let attributes = fs.getattr(ino).await?.attributes;
         let fs = fs.weak_self.upgrade().ok_or(Error::Closed)?;
@@ -106,7 +106,7 @@ impl Handle {
     }
 
     /// Opens an entry of this directory, without following a symbolic link.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn child(&self, name: &[u8]) -> Result<Option<Self>, Error> {
         Ok(match self.fs.lookup_open(self.ino(), name).await? {
             Lookup::Found(entry) => Some(self.adopt(entry.attributes)),
@@ -128,7 +128,7 @@ impl Handle {
     }
 
     /// The entries from `cookie` on, without `.` and `..`. The result is empty only at the end.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn entries_from(
         &self,
         cookie: &mut u64,
@@ -192,13 +192,13 @@ impl Handle {
     }
 
     /// Fails unless `user` has all permission bits in `wanted`.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn require(&self, user: &User, wanted: u32) -> Result<(), FileError> {
         if self.allows(user, wanted).await? { Ok(()) } else { Err(FileError::Denied) }
     }
 
     /// Fails unless `user` may remove or replace the name of `entry` in this directory.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn require_removal(&self, user: &User, entry: &Self) -> Result<(), FileError> {
         self.require(user, WRITE | SEARCH).await?;
         let passes = user.uid == 0

@@ -95,7 +95,7 @@ impl View<'_> {
     ///
     /// # Errors
     /// As the kernel's lookup of a path.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn resolve(&self, path: &FilePath, links: Links) -> Result<Target, FileError> {
         let mut pending: Vec<Bytes> = path.names.iter().rev().cloned().collect();
         let mut directory = Handle::root(self.fs).await?;

@@ -42,7 +42,7 @@ impl View<'_> {
     ///
     /// # Errors
     /// If the user may not remove an entry; [`Error::NotEmpty`] if another client adds one meanwhile.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn remove_tree(
         &self,
         parent: &Handle,
@@ -90,7 +90,7 @@ impl View<'_> {
     }
 
     /// Removes a file or an empty directory. Another client may have been faster.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     async fn remove_last(
         &self,
         parent: &Handle,

@@ -35,7 +35,7 @@ impl View<'_> {
     }
 
     /// Sets an attribute, or with `None` removes it.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn change_xattr(
         &self,
         file: &Handle,

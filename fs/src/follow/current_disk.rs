@@ -83,10 +83,7 @@ impl VirtualDisk for CurrentDisk {
         self.current().traffic()
     }
 
-    fn flow(
-        &self,
-        direction: blockstore::internal::Direction,
-    ) -> Option<blockstore::internal::Flow> {
+    fn flow(&self, direction: blockstore::Direction) -> Option<blockstore::Flow> {
         self.current().flow(direction)
     }
 

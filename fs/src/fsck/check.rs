@@ -269,7 +269,7 @@ pub async fn check(disk: Arc<dyn VirtualDisk>, locks: Option<&dyn Locks>) -> Res
 }
 
 /// As [`check`]. Afterwards `tolerant` knows the unreadable pages.
-#[world::internal::compile_once]
+#[world::compile_once]
 pub(super) async fn check_through(
     tolerant: &Arc<TolerantDisk>,
     locks: Option<&dyn Locks>,

@@ -31,7 +31,7 @@ use world::World;
 pub use self::{action::Action, exclusion::Exclusion, recovery::TolerantRecovery};
 use self::{apply::Stage, planner::Planner};
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     disk::cache_token,
     error::Error,
     fsck::{
@@ -58,7 +58,7 @@ impl<'a> Plan<'a> {
     ///
     /// # Errors
     /// If the superblock is damaged or has unknown features, or the disk fails.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn new(
         world: &World,
         disk: &Arc<dyn VirtualDisk>,
@@ -99,14 +99,14 @@ impl<'a> Plan<'a> {
     /// # Errors
     /// If the disk or the lock service fails. A write may then be in flight, so the session is
     /// abandoned: its locks pass on only after it is fenced.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn apply(&self) -> Result<(), Error> {
         self.write().await.inspect_err(|_| self.exclusion.abandon())
     }
 
     async fn write(&self) -> Result<(), Error> {
         // A repair discards file data before it writes the inodes, and may stop in between.
-        if !self.actions.is_empty() && !bug::is_enabled(Bug::RepairKeepsCacheToken) {
+        if !self.actions.is_empty() && !Bug::RepairKeepsCacheToken.is_enabled() {
             cache_token::renew(&self.world, &*self.disk).await?;
         }
         apply::run(&self.disk, self.exclusion, &self.stages).await

@@ -106,10 +106,7 @@ impl VirtualDisk for TolerantDisk {
         self.disk.traffic()
     }
 
-    fn flow(
-        &self,
-        direction: blockstore::internal::Direction,
-    ) -> Option<blockstore::internal::Flow> {
+    fn flow(&self, direction: blockstore::Direction) -> Option<blockstore::Flow> {
         self.disk.flow(direction)
     }
 

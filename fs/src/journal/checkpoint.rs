@@ -17,7 +17,7 @@ use futures_util::{
 use tokio::sync::oneshot;
 
 use crate::{
-    bug::{self, Bug, InternalBug},
+    bug::Bug,
     disk::{
         MAX_CONCURRENT_WRITES, WhenFull,
         coalesce::{DiskWrite, coalesce_blocks, coalesce_runs},
@@ -41,7 +41,7 @@ const MIN_TRIM_BYTES: u64 = RING_BYTES / 16;
 
 impl JournalWriter {
     /// Waits until everything that was committed before the call is checkpointed.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub(crate) async fn checkpoint(&self, trim: Trim) -> Result<(), Error> {
         let this = self.weak_self.upgrade().ok_or(Error::Closed)?;
         // A task that holds back inline pages waits only for the disk, so this cannot deadlock.
@@ -108,12 +108,12 @@ impl JournalWriter {
         // Durable writes save the flush request, but each is a separate sync on every server.
         // Several are worthwhile only when a flush would also wait for file data.
         let limit = if self.ctx.state.lock().writeback.is_idle() { 1 } else { MAX_DURABLE_WRITES };
-        let is_small = writes.len() + pages.len() <= limit && !bug::is_enabled(Bug::TrimEarly);
+        let is_small = writes.len() + pages.len() <= limit && !Bug::TrimEarly.is_enabled();
         let durability = if is_small { Durability::Now } else { Durability::Later };
         try_join(self.write_blocks(writes, durability), self.write_inline_pages(pages, durability))
             .await?;
-        if !is_small && !bug::is_enabled(Bug::TrimEarly) {
-            let gives_up = InternalBug::CheckpointGivesUp.is_enabled();
+        if !is_small && !Bug::TrimEarly.is_enabled() {
+            let gives_up = Bug::CheckpointGivesUp.is_enabled();
             let when_full = if gives_up { WhenFull::Fail } else { WhenFull::Wait };
             self.ctx.retry_io_with(when_full, || self.ctx.disk.flush()).await?;
         }

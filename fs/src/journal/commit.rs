@@ -90,7 +90,7 @@ impl JournalWriter {
     }
 
     /// Commits the changes made so far. Only the commit task calls this.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub(crate) async fn run_commit(&self) -> Result<(), Error> {
         let Some(journal) = self.ring.get() else { return Ok(()) };
         let (guard, appended) = self.append_when_ready(|| self.append_changes(journal)).await?;

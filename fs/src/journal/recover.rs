@@ -23,7 +23,7 @@ use world::World;
 
 use super::{seal::seal, stale_extents};
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     disk::{ZEROS, cache_token},
     error::Error,
     features,
@@ -74,12 +74,12 @@ impl Recovery {
         }
         // An incompatible feature may change the journal's format.
         features::check_supported(features, false)?;
-        if !bug::is_enabled(Bug::RecoverUnfenced) {
+        if !Bug::RecoverUnfenced.is_enabled() {
             self.disk.fence(Fence(dead.0)).await?;
         }
         self.world.fault_point("recovery: fenced").await;
         // The session may have overwritten file data in place, and not committed the inode.
-        if was_writing(held) && !bug::is_enabled(Bug::KeepCacheToken) {
+        if was_writing(held) && !Bug::KeepCacheToken.is_enabled() {
             cache_token::renew(&self.world, &*self.disk).await?;
         }
         let mut records = 0;
@@ -87,7 +87,7 @@ impl Recovery {
         let mut slots = Vec::new();
         let count = crate::disk::slots::count(&*self.disk).await?;
         for slot in journal_slots(held).filter(|slot| *slot < count) {
-            if !bug::is_enabled(Bug::RecoverUnsealed) {
+            if !Bug::RecoverUnsealed.is_enabled() {
                 seal(&*self.disk, dead, slot).await?;
             }
             self.world.fault_point("recovery: sealed").await;
@@ -103,7 +103,7 @@ impl Recovery {
         let segments: Vec<SegmentNo> = space_segments(held).collect();
         stale_extents::clear(&self.world, &*self.disk, dead, &locked, &segments).await?;
         self.world.fault_point("recovery: replayed").await;
-        if !bug::is_enabled(Bug::LogBlankedEarly) {
+        if !Bug::LogBlankedEarly.is_enabled() {
             self.disk.flush().await?;
         }
         self.world.fault_point("recovery: flushed").await;
@@ -281,7 +281,7 @@ pub(crate) async fn replay(
 /// checkpointed before its release.
 pub(crate) fn is_held(held: &[Held], lock: Name, grant: Grant) -> bool {
     let is_same_grant = |held: &Held| held.grant == grant && held.span.contains(lock);
-    exclusive(held).any(is_same_grant) || bug::is_enabled(Bug::ReplayAnyGrant)
+    exclusive(held).any(is_same_grant) || Bug::ReplayAnyGrant.is_enabled()
 }
 
 /// Writes the inline file pages of `records`. The last entry for each page decides. Returns the
@@ -346,7 +346,7 @@ async fn replay_group(disk: &Arc<dyn VirtualDisk>, group: Group) -> Result<usize
         // recoverer, may have written them without flushing, and a flush covers only this session's
         // writes. Once the journal is cleared, nothing could restore them.
         let newer = apply_newer(&mut image[from..to], changes)?;
-        if !newer && bug::is_enabled(Bug::OnlyNewsWritten) {
+        if !newer && Bug::OnlyNewsWritten.is_enabled() {
             continue;
         }
         changed += usize::from(newer);
@@ -368,7 +368,7 @@ fn apply_newer(block: &mut [u8], changes: &[Change]) -> Result<bool, Damaged> {
     let mut version = version_of(block)?;
     let before = version;
     for change in changes {
-        if change.version > version || bug::is_enabled(Bug::ReplayAnyVersion) {
+        if change.version > version || Bug::ReplayAnyVersion.is_enabled() {
             change.apply(block)?;
             version = change.version;
         }

@@ -13,7 +13,7 @@ use lockservice::SessionId;
 
 use super::ring::write_to_ring;
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     error::{Error, Refusal},
     layout::{geometry::journal_start, journal_header::JournalHeader},
 };
@@ -41,10 +41,10 @@ pub(crate) async fn seal(
     let batches = store.seal(&set).await?;
     let sector = Bytes::copy_from_slice(&header.encode());
     let unlist = || disk.write(journal_start(slot), vec![sector.clone()], Durability::Now);
-    if bug::is_enabled(Bug::UnlistBeforeCopy) {
+    if Bug::UnlistBeforeCopy.is_enabled() {
         unlist().await?;
     }
-    if bug::is_enabled(Bug::DeleteBeforeCopy) {
+    if Bug::DeleteBeforeCopy.is_enabled() {
         store.remove(&set);
     }
     for run in contiguous_runs(header, &batches) {

@@ -12,7 +12,7 @@ use lockservice::SessionId;
 use world::World;
 
 use crate::{
-    bug::{self, Bug, InternalBug},
+    bug::Bug,
     error::Error,
     layout::{
         bitmap::Bitmap,
@@ -37,7 +37,7 @@ pub(super) async fn clear(
     slots: &[u32],
     segments: &[SegmentNo],
 ) -> Result<(), Error> {
-    if segments.is_empty() || bug::is_enabled(Bug::SkipMark) {
+    if segments.is_empty() || Bug::SkipMark.is_enabled() {
         return Ok(());
     }
     let outcome = match read_intents(disk, dead, slots).await {
@@ -63,7 +63,7 @@ async fn read_intents(
 ) -> Result<Option<Vec<Range<u64>>>, Error> {
     let [slot] = slots else { return Ok(None) };
     let bytes = disk.read(write_intents::address(*slot), write_intents::BYTES as u64).await?;
-    Ok(write_intents::decode(&bytes, dead).filter(|_| !InternalBug::IntentsIgnored.is_enabled()))
+    Ok(write_intents::decode(&bytes, dead).filter(|_| !Bug::IntentsIgnored.is_enabled()))
 }
 
 /// Discards the free extents of `segments` within `intents`. Returns `false`, and discards nothing,

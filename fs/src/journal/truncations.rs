@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     disk::{read_unless_damaged, slots},
     error::Error,
     layout::{
@@ -65,7 +65,7 @@ pub(crate) async fn add(
     slot: u32,
     mut files: BTreeSet<InodeNo>,
 ) -> Result<(), Error> {
-    if files.is_empty() || InternalBug::TruncationUnlisted.is_enabled() {
+    if files.is_empty() || Bug::TruncationUnlisted.is_enabled() {
         return Ok(());
     }
     files.extend(unfinished(disk, slot, 1).await?);

@@ -20,6 +20,7 @@
 
 use std::{fmt, num::NonZeroU64, ops::Range};
 
+use blockstore::CHUNK;
 use blockstore::{Offset, PAGE};
 use lockservice::{Name, Span};
 
@@ -109,8 +110,7 @@ pub(crate) const TRUNCATION_LISTS: Offset = Offset(1 << 20);
 pub const RESTORE_RECORD: Offset = Offset(127 << REGION_BITS);
 /// The addresses of all inodes.
 pub(crate) const INODE_REGION: Range<u64> = INODES..INODES + SEGMENTS as u64 * INODES_STRIDE;
-/// The addresses of bitmaps and inodes, and those of metadata extents. No part of the API.
-#[doc(hidden)]
+/// The addresses of bitmaps and inodes, and those of metadata extents.
 pub const METADATA_ADDRESSES: &[Range<u64>] =
     &[INODE_MAPS..INODE_REGION.end, 64 << REGION_BITS..(65 + MAX_CLASS as u64) << REGION_BITS];
 
@@ -265,6 +265,12 @@ impl InodeNo {
     pub(crate) const fn allocation_map(self) -> Offset {
         let segment = (self.segment().0 as u64) << EXTENT_SEGMENT_BITS;
         Offset(ALLOCATION_MAPS + segment + self.index() as u64 * ALLOCATION_MAP_BYTES)
+    }
+
+    /// The number that a file of a snapshot had in the volume. Other numbers stay as they are.
+    #[must_use]
+    pub fn without_snapshot(self) -> InodeNo {
+        self.split_snapshot().map_or(self, |(_, inner)| inner)
     }
 }
 
@@ -591,3 +597,9 @@ fn within(at: Offset, start: u64, stride: u64) -> Option<u64> {
 
 #[cfg(test)]
 mod tests;
+
+/// Whether the chunk with this number holds anything but the contents of files.
+#[must_use]
+pub const fn is_metadata_chunk(chunk: u64) -> bool {
+    !is_file_data(Offset(chunk.wrapping_mul(CHUNK)))
+}

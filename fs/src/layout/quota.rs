@@ -13,6 +13,7 @@ use std::{
 use blockstore::{Offset, PAGE};
 use lockservice::{Name, SessionId, Span};
 
+use super::geometry::{Block, is_data_page};
 use super::{
     Damaged,
     bytes::Cursor,
@@ -20,6 +21,7 @@ use super::{
     inode::{FileType, Inode},
     text::TextPage,
 };
+use blockstore::CHUNK;
 
 /// Lock kind for quotas: the segment is the quota's number, and segment 0 covers the index.
 pub const LOCK_QUOTAS: u8 = 6;
@@ -323,6 +325,17 @@ impl LedgerPage {
             ledger.entries.push(LedgerEntry { used, unwritten_bytes, deleted });
         }
         Ok(ledger)
+    }
+}
+
+/// Whether all that the chunk with this number can hold belongs to files: their contents, entries and
+/// attributes. A page there that no file has is free.
+#[must_use]
+pub fn belongs_to_files(chunk: u64) -> bool {
+    let start = Offset(chunk.wrapping_mul(CHUNK));
+    match Block::at(start) {
+        Some(Block::Page(extent, _)) => extent.segment().get() != RESERVED_SEGMENT,
+        _ => is_data_page(start),
     }
 }
 

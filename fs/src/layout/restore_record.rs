@@ -16,7 +16,6 @@ const LABEL: usize = 17;
 
 /// The state of a volume's last restore.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct RestoreRecord {
     /// Identifies the backup.
     pub label: String,

@@ -66,7 +66,7 @@ impl JournalSlot {
 
     /// Checks that the features allow writing, and starts a journal in a free slot. The volume was
     /// last seen to have `slots` of them.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub(crate) async fn claim(&self, slots: u32) -> Result<(), Error> {
         let slot = self.lock_free_slot(slots).await?;
         // The features are read under the slot's lock, because the slot's previous holder may have

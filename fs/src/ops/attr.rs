@@ -18,7 +18,7 @@ use crate::{
 
 impl Changes<'_> {
     /// See [`Fs::setattr`].
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn setattr(&self, ino: InodeNo, set: SetAttributes) -> Result<Entry, FileError> {
         if set.size.is_some_and(|size| size > MAX_SIZE) {
             return Err(Error::TooLarge.into());

@@ -67,7 +67,7 @@ impl Changes<'_> {
 impl Changes<'_> {
     /// Creates the directory `name` with the mode 777, unless the name exists. It gets the extended
     /// attribute `label`, whose value is made from its attributes.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn make_labeled_directory(
         &self,
         top: InodeNo,

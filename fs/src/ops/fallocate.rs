@@ -141,7 +141,7 @@ impl Fs {
     }
 
     /// Makes the bytes `from..to` of a file read as zeros.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     async fn zero_range(&self, ino: InodeNo, from: u64, to: u64) -> Result<(), Error> {
         let discards = self.driver.run_io(|tx| tx.zero_range(ino, from, to)).await?;
         if discards.is_empty() {

@@ -18,7 +18,7 @@ impl Fs {
     /// # Errors
     /// If the volume is unformatted or has an unknown format or feature, all journal slots are in
     /// use, or the disk or the lock service fails.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn start(self: &Arc<Self>) -> Result<(), Error> {
         let superblock = mkfs::superblock(&self.ctx.disk).await?;
         self.ctx.state.lock().hash_key = superblock.hash_key;
@@ -38,7 +38,7 @@ impl Fs {
     /// If something could not be written. After [`crate::Config::patience`] without progress, the
     /// error is [`Error::Late`] and the session keeps its locks. The caller must then abandon the
     /// session or exit, so that another mount replays the journal.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn close(&self) -> Result<(), Error> {
         self.stop_waiting();
         // After the session has ended, a checkpoint would go on waiting for the disk.

@@ -225,44 +225,44 @@ impl Fs {
             opened => opened,
         }
     }
-}
 
-/// How long the kernel may keep what the lock of `ino` protects, if nothing but an invalidation
-/// precedes a change while the session lasts. `None` for what ends with time, such as a loan.
-#[must_use]
-pub fn cache_limit(fs: &Fs, ino: InodeNo) -> Option<Duration> {
-    let is_locked = !ino.is_in_snapshots()
-        && !fs.is_follower()
-        && fs.ctx.state.lock().borrowed.get(ino).is_none()
-        && fs.ctx.locks.held(ino.lock(), Mode::Shared).is_some();
-    is_locked.then_some(fs.ctx.config.keep_at_most)
-}
-
-/// Counts another kernel reference to `ino`, which may be free by now; see [`Fs::forget`]. Returns
-/// `false`, and counts nothing, in a read replica and below `.snapshots`.
-#[must_use]
-pub fn add_reference(fs: &Fs, ino: InodeNo) -> bool {
-    let is_counted = !ino.is_in_snapshots() && !fs.is_follower();
-    if is_counted {
-        fs.ctx.state.lock().open_files.add_lookup(ino);
+    /// How long the kernel may keep what the lock of `ino` protects, if nothing but an invalidation
+    /// precedes a change while the session lasts. `None` for what ends with time, such as a loan.
+    #[must_use]
+    pub fn cache_limit(&self, ino: InodeNo) -> Option<Duration> {
+        let is_locked = !ino.is_in_snapshots()
+            && !self.is_follower()
+            && self.ctx.state.lock().borrowed.get(ino).is_none()
+            && self.ctx.locks.held(ino.lock(), Mode::Shared).is_some();
+        is_locked.then_some(self.ctx.config.keep_at_most)
     }
-    is_counted
-}
 
-/// The removed file with this number, if it is kept until the kernel forgets the number.
-#[must_use]
-pub fn kept_file(fs: &Fs, ino: InodeNo) -> Option<FileId> {
-    let generation = fs.ctx.state.lock().open_files.kept_generation(ino)?;
-    Some(FileId { ino, generation: generation.into() })
-}
+    /// Counts another kernel reference to `ino`, which may be free by now; see [`Fs::forget`]. Returns
+    /// `false`, and counts nothing, in a read replica and below `.snapshots`.
+    #[must_use]
+    pub fn add_reference(&self, ino: InodeNo) -> bool {
+        let is_counted = !ino.is_in_snapshots() && !self.is_follower();
+        if is_counted {
+            self.ctx.state.lock().open_files.add_lookup(ino);
+        }
+        is_counted
+    }
 
-/// Stops keeping a [`kept_file`]. The kernel's remaining references are to earlier files.
-pub fn release_kept(fs: &Fs, FileId { ino, generation }: FileId) {
-    let mut state = fs.ctx.state.lock();
-    if state.open_files.kept_generation(ino).map(u64::from) == Some(generation) {
-        state.open_files.stop_keeping(ino);
-        drop(state);
-        fs.release(ino);
+    /// The removed file with this number, if it is kept until the kernel forgets the number.
+    #[must_use]
+    pub fn kept_file(&self, ino: InodeNo) -> Option<FileId> {
+        let generation = self.ctx.state.lock().open_files.kept_generation(ino)?;
+        Some(FileId { ino, generation: generation.into() })
+    }
+
+    /// Stops keeping a [`kept_file`]. The kernel's remaining references are to earlier files.
+    pub fn release_kept(&self, FileId { ino, generation }: FileId) {
+        let mut state = self.ctx.state.lock();
+        if state.open_files.kept_generation(ino).map(u64::from) == Some(generation) {
+            state.open_files.stop_keeping(ino);
+            drop(state);
+            self.release(ino);
+        }
     }
 }
 

@@ -3,12 +3,15 @@
 use metrics::{Snapshot, catalog, waits::Cause};
 use world::Time;
 
+use crate::state::contention::MovingLock;
 use crate::{
     config::Stats,
     error::Error,
     fs::Fs,
     layout::geometry::{InodeNo, extent_start},
 };
+use blockstore::Direction;
+use std::time::Duration;
 
 /// One extent of a file or directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -147,5 +150,25 @@ impl Fs {
     #[must_use]
     pub fn last_write_back_progress(&self) -> Option<Time> {
         self.ctx.last_write_back_progress()
+    }
+
+    /// How many bytes programs may change through mappings before the kernel must pass some to the file system.
+    #[must_use]
+    pub fn kernel_dirty_limit(&self) -> u64 {
+        let throttle = &mut self.ctx.state.lock().throttle;
+        throttle.follow(self.ctx.disk.flow(Direction::Write));
+        throttle.kernel_limit(self.ctx.config.cache_bytes)
+    }
+
+    /// How long the file system may still use its locks, unless its lease is renewed.
+    #[must_use]
+    pub fn lease_left(&self) -> Duration {
+        self.ctx.valid_until().since(self.ctx.world.clock.now())
+    }
+
+    /// At most `limit` files whose locks keep moving, most frequent first.
+    #[must_use]
+    pub fn moving_locks(&self, limit: usize) -> Vec<MovingLock> {
+        self.ctx.state.lock().contention.moving_locks(limit, self.ctx.world.clock.now())
     }
 }

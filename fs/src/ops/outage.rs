@@ -2,7 +2,7 @@
 
 use std::{sync::Weak, time::Duration};
 
-use world::{Time, World, internal::background};
+use world::{Time, World, background};
 
 use crate::{context::wait::COORDINATORS, error::Error, fs::Fs};
 

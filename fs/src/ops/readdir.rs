@@ -80,7 +80,7 @@ impl Fs {
         self.prefetcher.fetch_listing(dir, &inos).await
     }
 
-    #[world::internal::compile_once]
+    #[world::compile_once]
     async fn list_entries(
         &self,
         ino: InodeNo,
@@ -119,7 +119,7 @@ impl Fs {
             .await
     }
 
-    #[world::internal::compile_once]
+    #[world::compile_once]
     async fn add_attributes(&self, dir: InodeNo, entries: &mut [DirEntry]) -> Result<(), Error> {
         let inodes_of = |entries: &[DirEntry]| -> Vec<InodeNo> {
             entries.iter().filter(|e| e.cookie > DOT_DOT).map(|e| e.ino).collect()

@@ -30,26 +30,30 @@ fn has_stamp(fs: &Fs, directory: InodeNo) -> bool {
     !directory.is_in_snapshots() && !fs.is_follower()
 }
 
-/// The current stamp of `directory`, which may come from a loan.
-///
-/// # Errors
-/// [`Error::Stale`] and the general errors.
-pub async fn removal_stamp(fs: &Fs, directory: InodeNo) -> Result<Option<RemovalStamp>, Error> {
-    if !has_stamp(fs, directory) {
-        return Ok(None);
+impl Fs {
+    /// The current stamp of `directory`, which may come from a loan.
+    ///
+    /// # Errors
+    /// [`Error::Stale`] and the general errors.
+    pub async fn removal_stamp(&self, directory: InodeNo) -> Result<Option<RemovalStamp>, Error> {
+        if !has_stamp(self, directory) {
+            return Ok(None);
+        }
+        self.driver
+            .run_reading(Access::Operation, |tx| Ok(RemovalStamp::of(tx.live(directory)?)))
+            .await
     }
-    fs.driver.run_reading(Access::Operation, |tx| Ok(RemovalStamp::of(tx.live(directory)?))).await
-}
 
-/// The stamp of `directory`, if this mount has the directory cached under its lock.
-#[must_use]
-pub fn locked_removal_stamp(fs: &Fs, directory: InodeNo) -> Option<RemovalStamp> {
-    if !has_stamp(fs, directory) {
-        return None;
+    /// The stamp of `directory`, if this mount has the directory cached under its lock.
+    #[must_use]
+    pub fn locked_removal_stamp(&self, directory: InodeNo) -> Option<RemovalStamp> {
+        if !has_stamp(self, directory) {
+            return None;
+        }
+        let state = self.ctx.state.lock();
+        let is_locked = state.borrowed.get(directory).is_none()
+            && !state.gates.blocks(directory.lock(), Mode::Shared)
+            && self.ctx.locks.held(directory.lock(), Mode::Shared).is_some();
+        RemovalStamp::of(&state.cache.inode(directory).filter(|_| is_locked)?.inode)
     }
-    let state = fs.ctx.state.lock();
-    let is_locked = state.borrowed.get(directory).is_none()
-        && !state.gates.blocks(directory.lock(), Mode::Shared)
-        && fs.ctx.locks.held(directory.lock(), Mode::Shared).is_some();
-    RemovalStamp::of(&state.cache.inode(directory).filter(|_| is_locked)?.inode)
 }

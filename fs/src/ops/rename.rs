@@ -24,7 +24,7 @@ struct EntryName<'a> {
 #[expect(clippy::missing_errors_doc, reason = "each fails as the method of `Fs`")]
 impl Changes<'_> {
     /// See [`crate::Fs::rename_inodes`].
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn rename_inodes(
         &self,
         (parent, name): (InodeNo, &[u8]),

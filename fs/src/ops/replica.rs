@@ -87,7 +87,7 @@ impl Fs {
         steps.iter().filter_map(|step| retained.snapshots.get(step)?.handle).collect()
     }
 
-    #[world::internal::compile_once]
+    #[world::compile_once]
     async fn retained_snapshot(&self, step: u64) -> Result<Arc<Self>, Error> {
         let disk = {
             let mut retained = self.retained.lock();

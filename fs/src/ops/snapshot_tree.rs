@@ -15,7 +15,7 @@ use futures_util::{
 };
 
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     error::Error,
     fs::Fs,
     layout::geometry::InodeNo,
@@ -236,7 +236,7 @@ impl SnapshotTree<'_> {
             Some(InodeNo::SNAPSHOTS) => self.statx_of_list(&list).await?.entry,
             Some(ino) => self.statx(ino).await?.entry,
         };
-        if !InternalBug::SnapshotNameCached.is_enabled() {
+        if !Bug::SnapshotNameCached.is_enabled() {
             entry.valid_until = entry.valid_until.min(list.valid_until);
         }
         Ok(Lookup::Found(entry))

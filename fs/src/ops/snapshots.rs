@@ -5,6 +5,7 @@ use std::sync::{Arc, atomic::Ordering};
 use blockstore::VirtualDisk;
 use world::World;
 
+use crate::snapshots::listing::{SnapshotListing, UndoReply};
 use crate::{
     config::Config,
     error::Error,
@@ -43,7 +44,7 @@ impl Fs {
     ///
     /// # Errors
     /// If the snapshot has an unknown format or feature, or the disk fails.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn open_snapshot(
         world: World,
         disk: Arc<dyn VirtualDisk>,
@@ -92,5 +93,29 @@ impl Fs {
             fs.set_outage_timeout(timeout);
         }
         Ok(fs)
+    }
+
+    /// The snapshots that the file system shows.
+    ///
+    /// # Errors
+    /// [`Error::NotSupported`] if it shows none, or if the cluster fails.
+    pub async fn snapshot_listing(&self) -> Result<SnapshotListing, Error> {
+        self.snapshots.source().ok_or(Error::NotSupported)?.listing().await
+    }
+
+    /// As [`Self::snapshot_listing`], for the snapshots that were taken before a restore.
+    ///
+    /// # Errors
+    /// As for [`Self::snapshot_listing`].
+    pub async fn undo_listing(&self) -> Result<SnapshotListing, Error> {
+        self.snapshots.source().ok_or(Error::NotSupported)?.undo_listing().await
+    }
+
+    /// Takes a snapshot before a restore into the file system.
+    pub async fn take_undo_snapshot(&self) -> UndoReply {
+        match self.snapshots.source().filter(|_| self.is_writable()) {
+            Some(source) => source.take_undo_snapshot().await,
+            None => UndoReply::Refused("the mount is read-only".to_owned()),
+        }
     }
 }

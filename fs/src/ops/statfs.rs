@@ -23,7 +23,7 @@ impl Fs {
     ///
     /// # Errors
     /// If the volume map does not respond.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn statfs(&self) -> Result<Statfs, Error> {
         let space = async { Ok(self.ctx.disk.space().await?) };
         let space = match self.outage_timeout() {
@@ -46,7 +46,7 @@ impl Fs {
     ///
     /// # Errors
     /// As [`Fs::statfs`], or if the quota cannot be read.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn statfs_at(&self, ino: InodeNo) -> Result<Statfs, Error> {
         self.quotas.limit_statfs(ino, self.statfs().await?).await
     }

@@ -4,12 +4,10 @@ use metrics::waits::Cause;
 use world::Time;
 
 use crate::{
-    bug::{self, Bug},
-    cache::state::entry::CachedInode,
-    error::Error,
-    fs::Fs,
-    layout::geometry::InodeNo,
+    bug::Bug, cache::state::entry::CachedInode, error::Error, fs::Fs, layout::geometry::InodeNo,
 };
+use bytes::Bytes;
+use lockservice::Span;
 
 impl Fs {
     /// Makes the data, the inode and its names durable, whichever mount changed them, and every
@@ -18,14 +16,12 @@ impl Fs {
     ///
     /// # Errors
     /// An unreported write-back error of the file, or a disk error.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn fsync(&self, ino: InodeNo) -> Result<(), Error> {
         if ino.is_in_snapshots() || self.is_follower() {
             return Ok(());
         }
-        if !(bug::is_enabled(Bug::SyncUnderLoan)
-            && self.ctx.state.lock().borrowed.get(ino).is_some())
-        {
+        if !(Bug::SyncUnderLoan.is_enabled() && self.ctx.state.lock().borrowed.get(ino).is_some()) {
             self.driver.acquire_shared(ino).await?;
         }
         if let Some(cached) = self.ctx.state.lock().cache.inode_mut(ino) {
@@ -34,7 +30,7 @@ impl Fs {
         let mut deadline = self.ctx.new_deadline();
         self.wait_for_data(&mut deadline, self.writeback.write_for_commit(ino)).await?;
         self.take_writeback_error(ino)?;
-        if bug::is_enabled(Bug::SyncUnlogged) {
+        if Bug::SyncUnlogged.is_enabled() {
             return Ok(());
         }
         self.wait_for_commit(&mut deadline).await
@@ -45,7 +41,7 @@ impl Fs {
     ///
     /// # Errors
     /// As [`Fs::fsync`].
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn write_back(&self, ino: InodeNo) -> Result<(), Error> {
         let mut deadline = self.ctx.new_deadline();
         self.wait_for_data(&mut deadline, self.writeback.write_for_commit(ino)).await?;
@@ -57,7 +53,7 @@ impl Fs {
     ///
     /// # Errors
     /// If the disk fails.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn fsyncdir(&self, ino: InodeNo) -> Result<(), Error> {
         if ino.is_in_snapshots() || self.is_follower() {
             return Ok(());
@@ -93,7 +89,7 @@ impl Fs {
     /// # Errors
     /// If the disk fails. The write-back error of a file is reported again by its `fsync` or
     /// `close`.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn sync(&self) -> Result<(), Error> {
         let dirty: Vec<InodeNo> = self.ctx.state.lock().writeback.files().collect();
         let mut deadline = self.ctx.new_deadline();
@@ -121,23 +117,50 @@ impl Fs {
         self.ctx.while_progressing(deadline, "the journal", self.journal.commit_for_sync()).await?;
         self.ctx.while_progressing(deadline, "another mount", self.sharing.commit_lenders()).await
     }
-}
 
-/// Whether all that `fs` has changed below `directory` is certainly durable. It takes no lock, so that it
-/// can answer in an outage. Other changes count too, unless `statfs` has found a quota on `directory`.
-#[must_use]
-pub fn is_saved(fs: &Fs, directory: InodeNo) -> bool {
-    let state = fs.ctx.state.lock();
-    let roots = state.quota_roots.iter();
-    let own: Vec<u32> = roots.filter(|it| *it.1 == directory).map(|it| it.0.get()).collect();
-    let current = state.cache.inode(directory).map(|cached| cached.inode.quota);
-    // The new files of a removed quota have no number.
-    let may_be_below =
-        |quota: u32| own.is_empty() || own.contains(&quota) || quota == 0 || Some(quota) == current;
-    let has_unsaved_data = |cached: &CachedInode| {
-        (cached.busy || cached.needs_write_back()) && may_be_below(cached.inode.quota)
-    };
-    !state.status.is_stopped()
-        && !state.journal.uncommitted_quotas().any(may_be_below)
-        && !state.cache.inodes_in(..).any(|(_, cached)| has_unsaved_data(cached))
+    /// Releases the locks of `inodes`, so that no other client waits for them if this one stalls.
+    ///
+    /// # Errors
+    /// If the session has ended, or a release takes too long.
+    pub async fn release_locks(&self, inodes: &[InodeNo]) -> Result<(), Error> {
+        let locked = inodes.iter().filter(|ino| ino.is_valid() && !ino.is_in_snapshots());
+        let releases = locked.map(|ino| self.ctx.locks.give_up(Span::one(ino.lock())));
+        futures_util::future::try_join_all(releases).await?;
+        Ok(())
+    }
+
+    /// [`Fs::write_mapped`] and [`Fs::fsync`], which a revocation counts as one write.
+    ///
+    /// # Errors
+    /// As those two.
+    pub async fn write_mapped_durably(
+        &self,
+        ino: InodeNo,
+        offset: u64,
+        data: Bytes,
+    ) -> Result<(), Error> {
+        let _writing = self.invalidator.begin_mapped_write(ino);
+        self.write_mapped(ino, offset, data).await?;
+        self.fsync(ino).await
+    }
+
+    /// Whether all that the file system has changed below `directory` is certainly durable. It takes no lock, so that it
+    /// can answer in an outage. Other changes count too, unless `statfs` has found a quota on `directory`.
+    #[must_use]
+    pub fn is_saved(&self, directory: InodeNo) -> bool {
+        let state = self.ctx.state.lock();
+        let roots = state.quota_roots.iter();
+        let own: Vec<u32> = roots.filter(|it| *it.1 == directory).map(|it| it.0.get()).collect();
+        let current = state.cache.inode(directory).map(|cached| cached.inode.quota);
+        // The new files of a removed quota have no number.
+        let may_be_below = |quota: u32| {
+            own.is_empty() || own.contains(&quota) || quota == 0 || Some(quota) == current
+        };
+        let has_unsaved_data = |cached: &CachedInode| {
+            (cached.busy || cached.needs_write_back()) && may_be_below(cached.inode.quota)
+        };
+        !state.status.is_stopped()
+            && !state.journal.uncommitted_quotas().any(may_be_below)
+            && !state.cache.inodes_in(..).any(|(_, cached)| has_unsaved_data(cached))
+    }
 }

@@ -69,7 +69,7 @@ impl Quotas {
         }
     }
 
-    #[world::internal::compile_once]
+    #[world::compile_once]
     async fn check_not_nested(&self, dir: InodeNo) -> Result<(), SetError> {
         for ancestor in self.driver.run(|tx| tx.ancestors(dir)).await? {
             if let Some((_, record)) = self.driver.run(|tx| tx.quota_of(ancestor)).await? {

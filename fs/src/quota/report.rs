@@ -25,7 +25,6 @@ const INODE_READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A quota and its usage.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct Quota {
     /// The directory at the top of the tree.
     pub root: InodeNo,

@@ -8,7 +8,7 @@ use lockservice::{
     relay::{Recipient, RelayError},
 };
 use prost::Message as _;
-use world::internal::Backoff;
+use world::Backoff;
 
 use super::message::{Body, Request, Urgency};
 use crate::{

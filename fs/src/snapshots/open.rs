@@ -42,20 +42,17 @@ pub trait SnapshotSource: Send + Sync {
         Duration::ZERO
     }
 
-    /// The snapshots as Plumeria's own tools need them. This is no part of the API.
-    #[doc(hidden)]
+    /// The snapshots as Plumeria's own tools need them.
     async fn listing(&self) -> Result<SnapshotListing, Error> {
         Err(Error::NotSupported)
     }
 
     /// As [`Self::listing`], for the snapshots that were taken before a restore.
-    #[doc(hidden)]
     async fn undo_listing(&self) -> Result<SnapshotListing, Error> {
         Ok(SnapshotListing::default())
     }
 
-    /// Takes such a snapshot. This is no part of the API.
-    #[doc(hidden)]
+    /// Takes such a snapshot.
     async fn take_undo_snapshot(&self) -> UndoReply {
         UndoReply::Refused("this mount cannot take snapshots".to_owned())
     }

@@ -15,7 +15,7 @@ use std::{
 use world::Time;
 
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     coherence::state::open_files::OpenFiles,
     error::Error,
     handover::state::{SavedDeletion, SavedIdentity, SavedReplica},
@@ -126,7 +126,7 @@ impl ReplicaFiles {
         open_files: &mut OpenFiles,
         now: Time,
     ) -> u64 {
-        for ino in gone.iter().filter(|_| !InternalBug::ReplicaIgnoresDeletions.is_enabled()) {
+        for ino in gone.iter().filter(|_| !Bug::ReplicaIgnoresDeletions.is_enabled()) {
             let identity = self.known.remove(ino);
             let (lookups, handles) = open_files.take_references(*ino);
             let Some(identity) = identity else { continue };

@@ -38,7 +38,11 @@ pub(crate) async fn mark(disk: &dyn VirtualDisk, segment: SegmentNo) -> Result<(
     Ok(disk.write(at, vec![Bytes::copy_from_slice(map.bytes())], Durability::Later).await?)
 }
 
-pub(crate) async fn request_cleaning(world: &World, disk: &dyn VirtualDisk) -> Result<(), Error> {
+/// Makes the orphan sweeper discard the free extents of all dirty segments.
+///
+/// # Errors
+/// If the disk fails.
+pub async fn request_cleaning(world: &World, disk: &dyn VirtualDisk) -> Result<(), Error> {
     let mut page = vec![0; PAGE as usize];
     world.rng().fill(&mut page[..16]);
     Ok(disk.write(CLEANING_REQUEST, vec![Bytes::from(page)], Durability::Now).await?)

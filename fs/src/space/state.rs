@@ -65,7 +65,7 @@ impl Allocator {
     /// The bit at which to start searching. Bit 0 is not an inode.
     pub(crate) fn inode_hint(&self) -> u32 {
         static REUSES_AT_ONCE: LazyLock<bool> = LazyLock::new(|| {
-            world::internal::test_switch("PLUMERIA_TEST_REUSE_INODES").is_some_and(|it| it == "1")
+            world::test_switch("PLUMERIA_TEST_REUSE_INODES").is_some_and(|it| it == "1")
         });
         if *REUSES_AT_ONCE { 1 } else { self.inode_hint.max(1) }
     }

@@ -6,7 +6,6 @@ use crate::layout::geometry::InodeNo;
 
 /// The files that a failed file system could not save or keep locked.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Loss {
     /// The files and directories with changes that may not be durable, each with its generation if
     /// that is known.

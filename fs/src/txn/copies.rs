@@ -9,7 +9,7 @@ use blockstore::{BLOCK, Offset};
 
 use super::{Access, Need, Stop, Tx};
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     cache::state::{allocation::map_entries, file_pages::disk_ranges},
     layout::geometry::InodeNo,
 };
@@ -21,7 +21,7 @@ impl Tx<'_> {
         if !credit.has_snapshots()
             || matches!(self.access, Access::Plan | Access::Finish)
             || credit.copies.is_known(at)
-            || InternalBug::CopiesAreFree.is_enabled()
+            || Bug::CopiesAreFree.is_enabled()
         {
             return Ok(());
         }

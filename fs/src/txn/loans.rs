@@ -6,7 +6,7 @@ use lockservice::{Mode, Name};
 use world::Time;
 
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     cache::state::entry::Content,
     layout::geometry::InodeNo,
     sharing::state::loans::{
@@ -64,7 +64,7 @@ impl Tx<'_> {
                 || (mode == Mode::Exclusive
                     && matches!(self.access, Access::Operation | Access::Io)
                     && self.state.lent.contains(ino)
-                    && !bug::is_enabled(Bug::ChangeWhileLent))
+                    && !Bug::ChangeWhileLent.is_enabled())
         })
     }
 
@@ -81,7 +81,7 @@ impl Tx<'_> {
             let is_likely = || self.loan_policy.is_some_and(|it| it.should_borrow(self.state, ino));
             return (may_borrow && is_likely()).then(|| Err(self.need_loan(ino)));
         };
-        if self.borrowing.is_none() && bug::is_enabled(Bug::ChangeUnderLoan) {
+        if self.borrowing.is_none() && Bug::ChangeUnderLoan.is_enabled() {
             return Some(Ok(()));
         }
         let is_open = match loan.phase {

@@ -6,7 +6,7 @@ use futures_util::future::select;
 use lockservice::Span;
 
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     cache::state::entry::CachedInode,
     error::Error,
     journal::Trim,
@@ -56,7 +56,7 @@ impl Writeback {
     /// other mount would wait for the disk twice.
     pub(crate) async fn flush_early(&self, span: Span) {
         let files = early_files(&self.ctx.state.lock(), span);
-        if !files.is_empty() && !bug::is_enabled(Bug::ReleaseUnwritten) {
+        if !files.is_empty() && !Bug::ReleaseUnwritten.is_enabled() {
             let _ = self.inline_or_write_back(files).await;
         }
         // The commit runs while the kernel invalidates its caches.
@@ -79,7 +79,7 @@ impl Writeback {
         let deadline = self.ctx.world.clock.now() + self.ctx.config.patience / 2;
         loop {
             let dirty = self.ctx.state.lock().dirty_in(span);
-            if dirty.is_empty() || bug::is_enabled(Bug::ReleaseUnwritten) {
+            if dirty.is_empty() || Bug::ReleaseUnwritten.is_enabled() {
                 return Ok(());
             }
             self.inline_or_write_back(dirty).await?;
@@ -93,7 +93,7 @@ impl Writeback {
     }
 
     /// Writes back, commits and checkpoints everything under `span`.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub(crate) async fn flush_span(&self, span: Span) -> Result<(), Error> {
         self.ctx.wait_until(|state| state.is_idle(span)).await?;
         self.write_back_span(span).await?;
@@ -107,9 +107,7 @@ impl Writeback {
         }
         self.ctx.world.fault_point("revocation: written back").await;
         // This also waits for blocks that another checkpoint is writing.
-        while self.ctx.state.lock().needs_checkpoint(span)
-            && !bug::is_enabled(Bug::ReleaseUnflushed)
-        {
+        while self.ctx.state.lock().needs_checkpoint(span) && !Bug::ReleaseUnflushed.is_enabled() {
             let checkpoint = pin!(self.journal.checkpoint(Trim::IfWorthwhile));
             // The revocation need not wait for the trim that follows the writes.
             let written = pin!(self.ctx.wait_until(|state| !state.needs_checkpoint(span)));

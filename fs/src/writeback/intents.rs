@@ -6,7 +6,7 @@ use blockstore::{CHUNK, Durability};
 use bytes::Bytes;
 
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     cache::state::entry::Content,
     error::Error,
     layout::{
@@ -40,7 +40,7 @@ impl Writeback {
             state.status.check()?;
             parts
                 .retain(|(extent, part)| !state.intents.add_write(&state.allocator, *extent, part));
-            if parts.is_empty() || InternalBug::WriteUnannounced.is_enabled() {
+            if parts.is_empty() || Bug::WriteUnannounced.is_enabled() {
                 return Ok(());
             }
             parts.sort_by_key(|(extent, _)| extent.map());

@@ -1,7 +1,7 @@
 //! The write-back that no call waits for: of old data, under memory pressure, and after a failure.
 
 use futures_util::future::join_all;
-use world::internal::background;
+use world::background;
 
 use crate::{disk::MAX_CONCURRENT_WRITES, layout::geometry::InodeNo, writeback::Writeback};
 

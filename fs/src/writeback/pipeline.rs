@@ -9,7 +9,7 @@ use futures_util::{TryStreamExt, future::try_join, stream};
 use world::Time;
 
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     context::Context,
     disk::{MAX_CONCURRENT_WRITES, coalesce::DiskWrite},
     error::Error,
@@ -108,11 +108,8 @@ impl Writeback {
         let mut progress = Progress::new(&self.ctx, cost, writes.iter().map(length).sum());
         if let ([write @ (at, data)], false) = (writes, has_discards) {
             // One write needs no flush of its own: a small file's fsync is one request shorter.
-            let durability = if bug::is_enabled(Bug::ExposeUnflushed) {
-                Durability::Later
-            } else {
-                Durability::Now
-            };
+            let durability =
+                if Bug::ExposeUnflushed.is_enabled() { Durability::Later } else { Durability::Now };
             self.ctx.retry_io(|| self.ctx.disk.write(*at, data.clone(), durability)).await?;
             progress.report(length(write));
             return Ok(());
@@ -157,7 +154,7 @@ impl Writeback {
     }
 
     async fn flush_batch(&self, progress: &mut Progress<'_>, length: u64) -> Result<(), Error> {
-        if !bug::is_enabled(Bug::ExposeUnflushed) {
+        if !Bug::ExposeUnflushed.is_enabled() {
             self.ctx.retry_io(|| self.ctx.disk.flush()).await?;
         }
         progress.report(length);

@@ -6,7 +6,7 @@ use std::ops::Range;
 use blockstore::{Offset, PAGE};
 
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     cache::state::{allocation::Edit, runs::DirtyRun},
     disk::MAX_WRITE_BYTES,
     error::Error,
@@ -145,9 +145,7 @@ impl Tx<'_> {
         };
         plan.edits_map = cached.map_journal_bytes(&plan.edit()) > 0;
         // Without extents, nothing is overwritten in place.
-        if cached.needs_new_version
-            && !existing.is_empty()
-            && !bug::is_enabled(Bug::RetryKeepsVersion)
+        if cached.needs_new_version && !existing.is_empty() && !Bug::RetryKeepsVersion.is_enabled()
         {
             self.inode_mut(ino)?;
         }

@@ -18,8 +18,8 @@ use lockservice::{
     advisory::{ByteRange, FileLocks, LockOutcome, LockOwner, LockRequest, WaitMode},
 };
 use world::{
-    internal::testing::{sleep, virtual_time},
     testing::simulate,
+    testing::{sleep, virtual_time},
 };
 
 use crate::common::{Mount, ROOT, Rng, SlowPages, Volume, close, two};

@@ -3,7 +3,7 @@
 
 use fs::{Config, InodeNo};
 use futures_util::FutureExt as _;
-use world::internal::testing::virtual_time;
+use world::testing::virtual_time;
 
 use crate::common::{ME, Mount, ROOT, Volume};
 

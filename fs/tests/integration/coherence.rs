@@ -7,7 +7,7 @@ use crate::common::{ME, ROOT, RecordingKernel, Volume, close, patient_config, tw
 use bytes::Bytes;
 use fs::{Config, Node, RenameMode, SetAttributes, XattrMode};
 use lockservice::{Locks, Mode, Span};
-use world::internal::testing::virtual_time;
+use world::testing::virtual_time;
 
 #[virtual_time]
 #[test]

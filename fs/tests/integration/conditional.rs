@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use fs::{EntryChange, Error, RenameMode};
-use world::internal::testing::virtual_time;
+use world::testing::virtual_time;
 
 use crate::common::{ME, ROOT, close, two};
 

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, ops::Range};
 use blockstore::{BLOCK, Durability, Fence, Offset, PAGE, VirtualDisk as _, testing::MemoryDisk};
 use bytes::Bytes;
 use fs::{SetAttributes, SetTime, XattrMode, diff, path, quota::Limits};
-use world::internal::testing::{sleep, virtual_time};
+use world::testing::{sleep, virtual_time};
 
 use crate::{
     common::{ME, Mount, ROOT, Volume},

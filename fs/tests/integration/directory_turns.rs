@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use blockstore::testing::MemoryDisk;
-use fs::{InodeNo, internal::without_lock_prefetch};
+use fs::{InodeNo, without_lock_prefetch};
 use futures_util::future::{join, join_all};
 use lockservice::{Locks, Mode};
 use world::{World, testing::simulate};

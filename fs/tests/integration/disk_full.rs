@@ -11,7 +11,7 @@ use blockstore::{Durability, Fence, Offset, PAGE, VirtualDisk, testing::MemoryDi
 use bytes::Bytes;
 use fs::{CurrentSize, Error, Fs, InodeNo, KernelCache, SetAttributes};
 use tokio::sync::Semaphore;
-use world::internal::testing::{sleep, timeout, virtual_time};
+use world::testing::{sleep, timeout, virtual_time};
 
 const MIB: usize = 1 << 20;
 const ENOSPC: i32 = 28;

@@ -4,7 +4,7 @@ use crate::common::{ME, ROOT, Volume, errno};
 use bytes::Bytes;
 use fs::{Node, RenameMode, SetAttributes};
 use lockservice::Locks;
-use world::internal::testing::{sleep, timeout, virtual_time};
+use world::testing::{sleep, timeout, virtual_time};
 
 #[virtual_time]
 #[test]

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use fs::{Allocate, Config, InodeNo, RenameMode};
 use lockservice::{Locks, Service as _, message::SessionRow};
 use tokio::sync::Semaphore;
-use world::internal::testing::{sleep, virtual_time};
+use world::testing::{sleep, virtual_time};
 
 /// Longer than any test, so that no timer triggers what a test waits for.
 const NEVER: Duration = Duration::from_secs(3600);

@@ -10,7 +10,7 @@ use blockstore::{Fence, PAGE, VirtualDisk};
 use bytes::Bytes;
 use fs::{Config, InodeNo, Recovery, follow::Follower, freeze::Freeze};
 use lockservice::{Locks as _, clerk::NoopHolder};
-use world::internal::testing::{DEADLINE, virtual_time};
+use world::testing::{DEADLINE, virtual_time};
 
 use crate::common::{Mount, ROOT, Volume};
 

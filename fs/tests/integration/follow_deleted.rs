@@ -6,8 +6,8 @@ use blockstore::{Fence, VirtualDisk, ids, testing::MemoryDisk};
 use fs::{Config, Error, Fs, InodeNo, Lookup, RenameMode, follow::Follower};
 use world::{
     World,
-    internal::testing::{DEADLINE, test_world, virtual_time},
     testing::FakeClock,
+    testing::{DEADLINE, test_world, virtual_time},
 };
 
 use crate::{

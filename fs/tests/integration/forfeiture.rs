@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use blockstore::{Fence, VirtualDisk as _, testing::MemoryDisk};
 use lockservice::{Holder as _, Locks as _, Mode, Span};
-use world::internal::testing::{DEADLINE, virtual_time};
+use world::testing::{DEADLINE, virtual_time};
 
 use crate::common::{ROOT, Volume, two_without_loans};
 

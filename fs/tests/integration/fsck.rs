@@ -18,7 +18,7 @@ use fs::{
 };
 use lockservice::{Locks as _, Mode, clerk::NoopHolder};
 use tokio::sync::Semaphore;
-use world::internal::testing::{test_world, timeout, virtual_time};
+use world::testing::{test_world, timeout, virtual_time};
 
 use crate::common::{close, two};
 

@@ -8,7 +8,7 @@ use blockstore::{BLOCK, Fence, PAGE, VirtualDisk as _, testing::MemoryDisk};
 use bytes::Bytes;
 use fs::{Allocate, Error, InodeNo, SetAttributes, freeze::Freeze};
 use lockservice::clerk::NoopHolder;
-use world::internal::testing::virtual_time;
+use world::testing::virtual_time;
 
 use crate::common::{ME, Mount, ROOT, Rng, SlowChains, Volume};
 

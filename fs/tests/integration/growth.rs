@@ -3,8 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use blockstore::{Fence, VirtualDisk};
-use fs::{InodeNo, check::check, internal::scan_tree, permissions::User};
-use world::internal::testing::{sleep, virtual_time};
+use fs::{InodeNo, check::check, permissions::User, scan_tree};
+use world::testing::{sleep, virtual_time};
 
 use crate::common::Volume;
 

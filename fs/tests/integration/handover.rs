@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use fs::RenameMode;
 use lockservice::{Holder, Name, Span};
-use world::internal::testing::{timeout, virtual_time};
+use world::testing::{timeout, virtual_time};
 
 use crate::common::{ROOT, Volume, close, two};
 

@@ -13,7 +13,7 @@ use fs::{
     },
 };
 use lockservice::Locks;
-use world::internal::testing::{DEADLINE, sleep, timeout, virtual_time};
+use world::testing::{DEADLINE, sleep, timeout, virtual_time};
 
 use crate::common::{ME, Mount, ROOT, Rng, Volume, close, errno, two};
 

@@ -11,7 +11,7 @@ use lockservice::{
     relay::MAX_REPLY_LIFETIME,
     testing::LocalLocks,
 };
-use world::{World, internal::testing::seeded, testing::simulate};
+use world::{World, testing::seeded, testing::simulate};
 
 use crate::common::{ME, Mount, ROOT, RecordingKernel, SlowPages, Volume, close};
 

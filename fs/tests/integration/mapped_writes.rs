@@ -6,9 +6,9 @@ use std::sync::{
 };
 
 use blockstore::PAGE;
-use fs::{CurrentSize, Fs, InodeNo, KernelCache, MAX_IO_PAUSE, internal::write_mapped_durably};
+use fs::{CurrentSize, Fs, InodeNo, KernelCache, MAX_IO_PAUSE};
 use tokio::sync::Semaphore;
-use world::internal::testing::{sleep, timeout, virtual_time};
+use world::testing::{sleep, timeout, virtual_time};
 
 use crate::common::{ROOT, Volume, close};
 
@@ -24,7 +24,7 @@ impl KernelCache for DirtyPage {
     async fn drop_pages(&self, ino: InodeNo, _: CurrentSize<'_>) {
         if ino == self.ino && self.is_dirty.swap(false, Ordering::SeqCst) {
             let fs = self.fs.upgrade().unwrap();
-            write_mapped_durably(&fs, ino, 0, vec![1; PAGE as usize].into()).await.unwrap();
+            fs.write_mapped_durably(ino, 0, vec![1; PAGE as usize].into()).await.unwrap();
         }
     }
 

@@ -4,7 +4,7 @@ use crate::common::{ME, ROOT, Volume, errno};
 use bytes::Bytes;
 use fs::{InodeNo, Kind, Node, RenameMode, SetAttributes, SetTime, path};
 use lockservice::Locks as _;
-use world::{Wall, internal::testing::virtual_time};
+use world::{Wall, testing::virtual_time};
 
 #[virtual_time]
 #[test]

@@ -17,7 +17,7 @@ use lockservice::Locks;
 use tokio::sync::Semaphore;
 use world::{
     World,
-    internal::testing::{sleep, test_world, virtual_time},
+    testing::{sleep, test_world, virtual_time},
 };
 
 const PAGE: u64 = 4096;

@@ -8,8 +8,8 @@ use fs::{Config, InodeNo, Kind};
 use lockservice::Locks as _;
 use world::{
     World,
-    internal::testing::{seeded, sleep, test_world, timeout, virtual_time},
     testing::simulate,
+    testing::{seeded, sleep, test_world, timeout, virtual_time},
 };
 
 use crate::common::{Mount, ROOT, Rng, Volume, close, two};

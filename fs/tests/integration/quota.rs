@@ -6,7 +6,7 @@ mod scan;
 
 use bytes::Bytes;
 use fs::{Allocate, Error, InodeNo, Kind, Node, RenameMode, SetAttributes, quota::Limits};
-use world::internal::testing::virtual_time;
+use world::testing::virtual_time;
 
 use crate::common::{ME, Mount, ROOT, close, errno, two};
 

@@ -7,7 +7,7 @@ use fs::{
     ByteRange, Error, InodeNo, LockOutcome, LockOwner, LockRequest, Mode, SetAttributes, WaitMode,
 };
 use lockservice::{Holder as _, Locks as _};
-use world::internal::testing::{eventually, virtual_time};
+use world::testing::{eventually, virtual_time};
 
 use crate::common::{Mount, ROOT, Volume, close, errno, two};
 

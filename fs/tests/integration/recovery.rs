@@ -16,7 +16,7 @@ use fs::{
     },
 };
 use lockservice::{Grant, Held, Mode, Recoverer, SessionId, Span};
-use world::internal::testing::{test_world, virtual_time};
+use world::testing::{test_world, virtual_time};
 
 const DEAD: SessionId = SessionId(7);
 const SLOT: u32 = 5;

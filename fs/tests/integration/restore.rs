@@ -10,7 +10,7 @@ use fs::{
     mkfs, path, restore,
 };
 use lockservice::{Locks as _, Mode, Name, Span};
-use world::internal::testing::{test_world, virtual_time};
+use world::testing::{test_world, virtual_time};
 
 use crate::common::{ME, ROOT, Volume};
 

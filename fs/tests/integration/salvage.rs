@@ -6,7 +6,7 @@ use blockstore::{Fence, VirtualDisk};
 use bytes::Bytes;
 use fs::salvage::{Journals, find_files, replay_all_journals};
 use lockservice::Locks as _;
-use world::internal::testing::virtual_time;
+use world::testing::virtual_time;
 
 use crate::common::{Mount, ROOT, Volume, two};
 

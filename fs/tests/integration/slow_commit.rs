@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use fs::RenameMode;
 use tokio::sync::Semaphore;
-use world::internal::testing::virtual_time;
+use world::testing::virtual_time;
 
 use crate::common::{FaultyDisk, ME, Mount, ROOT, Volume};
 

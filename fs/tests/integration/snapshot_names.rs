@@ -11,7 +11,7 @@ use std::{
 use async_trait::async_trait;
 use blockstore::{Fence, VirtualDisk};
 use fs::{Error, SnapshotSource};
-use world::internal::testing::virtual_time;
+use world::testing::virtual_time;
 
 use crate::{
     common::{ROOT, Volume},

@@ -14,8 +14,8 @@ use lockservice::{
     message::Kind,
 };
 use world::{
-    internal::testing::{eventually, virtual_time},
     testing::simulate,
+    testing::{eventually, virtual_time},
 };
 
 use crate::common::{ROOT, Volume, close, two};

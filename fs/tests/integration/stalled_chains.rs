@@ -16,7 +16,7 @@ use fs::{
     },
 };
 use lockservice::{Locks as _, Mode, Name, Span, clerk::NoopHolder};
-use world::internal::testing::{timeout, virtual_time};
+use world::testing::{timeout, virtual_time};
 
 use crate::common::{FaultyDisk, Mount, ROOT, Volume};
 

@@ -10,7 +10,7 @@ use blockstore::Fence;
 use fs::{Config, Error};
 use lockservice::{Locks, Mode, Span};
 use tokio::sync::Semaphore;
-use world::internal::testing::{sleep, timeout, virtual_time};
+use world::testing::{sleep, timeout, virtual_time};
 
 use crate::common::{FaultyDisk, Mount, ROOT, Volume};
 

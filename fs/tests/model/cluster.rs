@@ -15,7 +15,7 @@ use lockservice::{Clerk, Locks, testing::LocalLocks};
 use parking_lot::Mutex;
 use world::{
     World,
-    internal::testing::{seeded, test_world},
+    testing::{seeded, test_world},
 };
 
 use crate::slow_disk::{Device, SlowDisk};

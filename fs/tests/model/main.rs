@@ -35,7 +35,7 @@ use rng::Rng;
 use tokio::runtime::Builder;
 use world::{
     Tasks, World,
-    internal::testing::{DEADLINE, test_world, timeout, virtual_time},
+    testing::{DEADLINE, test_world, timeout, virtual_time},
 };
 
 /// With the C library's allocator, these tests spend a fifth of their time on allocation.
@@ -69,7 +69,7 @@ fn run_seed(name: &str, seed: u64, sequence: impl Future<Output = ()>) {
         tasks = Some(Arc::downgrade(&test_world().tasks));
         sequence.await;
     };
-    world::internal::testing::run_in_virtual_time(false, Box::pin(sequence));
+    world::testing::run_in_virtual_time(false, Box::pin(sequence));
     assert_freed(tasks);
 }
 

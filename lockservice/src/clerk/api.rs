@@ -129,14 +129,12 @@ pub trait Locks: Send + Sync {
 
     /// Whether `peer` may have stopped renewing its lease. A [request](Locks::call_peer) to it can
     /// then end its session.
-    #[doc(hidden)]
     async fn may_be_silent(&self, _peer: SessionId) -> bool {
         false
     }
 
     /// Those of `spans` for which no request in `mode` would wait for a holder that may be silent or
     /// dead. Such a request can end the holder's session. Returns all if the service cannot tell.
-    #[doc(hidden)]
     async fn without_silent_holders(&self, spans: Vec<Span>, _mode: Mode) -> Vec<Span> {
         spans
     }
@@ -179,7 +177,6 @@ pub trait Holder: Send + Sync {
 
     /// Drops what is cached under shared locks that the service has already taken from the silent
     /// session. Must not wait for the lease. With `false`, the session ends instead.
-    #[doc(hidden)]
     async fn forfeit(&self, _span: Span) -> bool {
         false
     }

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, atomic::Ordering};
 
-use world::internal::background;
+use world::background;
 
 use super::{
     Delivery, Shared,

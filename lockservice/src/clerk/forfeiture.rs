@@ -4,23 +4,10 @@
 
 use std::sync::Arc;
 
-use world::internal::background;
+use world::background;
 
 use super::{Clerk, RPC_TIMEOUT, Shared, outage::RETAIN_RETRY_INTERVAL};
 use crate::protocol::{error::Error, forfeiture::Resume, group::Shard, name::Span};
-
-/// Lets the service take shared locks in `within` from the silent session of `clerk`, instead of
-/// expiring it. A pin does not prevent that, so the holder must check these locks before every use.
-pub fn allow_forfeiture(clerk: &Clerk, within: Span) {
-    let shared = &clerk.shared;
-    let Some(forfeitable) = shared.namespace.to_service(within) else { return };
-    let task = background::spawn(
-        &shared.world,
-        "session resumption",
-        keep_resuming(Arc::clone(shared), forfeitable),
-    );
-    shared.tasks.lock().push(task);
-}
 
 /// Resumes the session once to announce `forfeitable`, and again whenever a renewal is refused.
 async fn keep_resuming(shared: Arc<Shared>, forfeitable: Span) {
@@ -74,4 +61,19 @@ async fn drop_locks(shared: &Shared, spans: &[Span]) -> bool {
         }
     }
     true
+}
+
+impl Clerk {
+    /// Lets the service take shared locks in `within` from the silent session of `clerk`, instead of
+    /// expiring it. A pin does not prevent that, so the holder must check these locks before every use.
+    pub fn allow_forfeiture(&self, within: Span) {
+        let shared = &self.shared;
+        let Some(forfeitable) = shared.namespace.to_service(within) else { return };
+        let task = background::spawn(
+            &shared.world,
+            "session resumption",
+            keep_resuming(Arc::clone(shared), forfeitable),
+        );
+        shared.tasks.lock().push(task);
+    }
 }

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use tokio::sync::Notify;
 use world::{
     Time, World,
-    internal::testing::DEADLINE,
+    testing::DEADLINE,
     testing::{FakeClock, simulate_from},
 };
 

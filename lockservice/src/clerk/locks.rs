@@ -15,7 +15,7 @@ use super::{
     cancel::CancelOnDrop,
 };
 use crate::{
-    bug::{self, Bug, InternalBug},
+    bug::Bug,
     protocol::{
         advisory::{LockOutcome, LockRequest, WaitMode},
         error::Error,
@@ -44,8 +44,8 @@ impl Locks for Clerk {
         let (now, namespace) = (self.shared.world.clock.now(), self.shared.namespace);
         let held = self.shared.state.lock().machine.held.touch(namespace.translate(name), now)?;
         let valid = self.shared.valid()
-            || bug::is_enabled(Bug::PausedUsesGrant)
-            || (InternalBug::JeopardyUsesLocks.is_enabled() && self.shared.outlasts_outages());
+            || Bug::PausedUsesGrant.is_enabled()
+            || (Bug::JeopardyUsesLocks.is_enabled() && self.shared.outlasts_outages());
         (held.mode >= mode && valid).then(|| namespace.held_to_user(held))
     }
 

@@ -15,7 +15,7 @@ use world::Time;
 
 use super::held::HeldLocks;
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     protocol::{
         advisory::LockOutcome,
         error::Error,
@@ -326,11 +326,11 @@ impl Machine {
     /// Whether the holder is flushing any part of `need`.
     fn is_flushing(&self, need: Span) -> bool {
         let mut running = self.revocations.values().flat_map(|r| r.running.iter().flatten());
-        running.any(|part| part.span.overlaps(need)) && !bug::is_enabled(Bug::GoingIsPinned)
+        running.any(|part| part.span.overlaps(need)) && !Bug::GoingIsPinned.is_enabled()
     }
 
     fn pinned(&self, span: Span) -> bool {
-        if bug::is_enabled(Bug::PinIgnored) {
+        if Bug::PinIgnored.is_enabled() {
             return false;
         }
         self.pins.values().any(|pinned| pinned.overlaps(span))
@@ -445,7 +445,7 @@ impl Machine {
             return Vec::new();
         };
         for part in running.into_iter().flatten() {
-            let is_in_use = self.pinned(part.span) && !bug::is_enabled(Bug::GoingIsPinned);
+            let is_in_use = self.pinned(part.span) && !Bug::GoingIsPinned.is_enabled();
             assert!(!is_in_use, "L3: {part:?} is released while it is pinned");
             self.held.change(&part, keep, self.now);
             self.queue.push(match keep {

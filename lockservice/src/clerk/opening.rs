@@ -10,7 +10,7 @@ use std::{
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use world::{Time, World, internal::background};
+use world::{Time, World, background};
 
 use super::{Attachment, Clerk, Config, RETRY_INTERVAL, Shared, tasks, usable_lease};
 use crate::{
@@ -33,7 +33,7 @@ impl Clerk {
     ///
     /// # Errors
     /// [`Error::Unreachable`] if no leader replies within [`Config::patience`] (30 s by default).
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn open(
         world: World,
         service: Arc<dyn Service>,

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use world::{Time, internal::background};
+use world::{Time, background};
 
 use super::{Clerk, RPC_TIMEOUT, Shared};
 use crate::protocol::error::Error;

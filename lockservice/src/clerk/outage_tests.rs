@@ -204,7 +204,7 @@ fn request_that_does_not_wait_expires_nobody() {
 fn silent_reader_costs_one_wait_for_all_its_locks() {
     run(|it| async move {
         let locks = || (2..42).map(|number| Span::one(Name(2 * number)));
-        super::forfeiture::allow_forfeiture(&it.holder, Span::new(Name(2), Name(99)).unwrap());
+        it.holder.allow_forfeiture(Span::new(Name(2), Name(99)).unwrap());
         for lock in locks() {
             drop(it.holder.acquire(lock, lock, Mode::Shared).await.unwrap());
         }

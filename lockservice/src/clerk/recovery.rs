@@ -10,7 +10,7 @@ use world::Time;
 
 use super::{RETRY_INTERVAL, RPC_TIMEOUT, Shared};
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     protocol::{
         error::Error,
         group::LockGroup,
@@ -26,7 +26,7 @@ pub(super) async fn dead_session_locks(
     dead: SessionId,
     home: Vec<Held>,
 ) -> Option<(Vec<Held>, Grant)> {
-    if shared.state.lock().machine.shards() == 1 || bug::is_enabled(Bug::EstateOfHomeOnly) {
+    if shared.state.lock().machine.shards() == 1 || Bug::EstateOfHomeOnly.is_enabled() {
         return Some((home, Grant(0)));
     }
     loop {

@@ -7,14 +7,14 @@ use std::{
 
 use futures_util::StreamExt;
 use tokio::sync::Notify;
-use world::{Time, World, internal::background};
+use world::{Time, World, background};
 
 use super::{
     Attached, RETRY_INTERVAL, RPC_TIMEOUT, ShardLink, Shared, machine::RevocationId, recovery,
     usable_lease,
 };
 use crate::{
-    bug::{self, Bug, InternalBug},
+    bug::Bug,
     protocol::{
         error::Error,
         group::Shard,
@@ -169,11 +169,7 @@ pub(super) async fn renew(
         let deadline = if has_lapsed { sent + RPC_TIMEOUT } else { until };
         let renewal = service.renew(shared.session, shared.renewal(), deadline);
         let renewed = match world.until(deadline, renewal).await {
-            Ok(Err(Error::Expired))
-                if has_lapsed && InternalBug::ResumeAfterExpiry.is_enabled() =>
-            {
-                Ok(())
-            }
+            Ok(Err(Error::Expired)) if has_lapsed && Bug::ResumeAfterExpiry.is_enabled() => Ok(()),
             result => result.unwrap_or(Err(Error::Unreachable)),
         };
         background::record(&renewed);
@@ -183,7 +179,7 @@ pub(super) async fn renew(
                 if !shared.check_lease() {
                     return;
                 }
-                let late = bug::is_enabled(Bug::LeaseFromAnswer);
+                let late = Bug::LeaseFromAnswer.is_enabled();
                 let from = if late { world.clock.now() } else { sent };
                 let valid = from + usable_lease(shared.lease);
                 let (success, failure) = (Ordering::AcqRel, Ordering::Acquire);
@@ -240,7 +236,7 @@ pub(super) async fn revoke(shared: Arc<Shared>, id: RevocationId, span: Span, ke
     if !shared.check_lease() {
         return;
     }
-    if bug::is_enabled(Bug::ReleaseBeforeFlush) {
+    if Bug::ReleaseBeforeFlush.is_enabled() {
         let effects = shared.state.lock().machine.revoked(id);
         shared.run(effects);
     }
@@ -271,7 +267,7 @@ pub(super) async fn recover(shared: Arc<Shared>, dead: SessionId, held: Vec<Held
     };
     let held: Vec<Held> = held.into_iter().map(|it| shared.namespace.held_to_user(it)).collect();
     loop {
-        if bug::is_enabled(Bug::RecoveredEarly) {
+        if Bug::RecoveredEarly.is_enabled() {
             break;
         }
         match recoverer.recover(dead, held.clone()).await {

@@ -12,7 +12,7 @@ use std::{
 use async_trait::async_trait;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
-use world::internal::testing::{sleep, test_world, timeout, virtual_time};
+use world::testing::{sleep, test_world, timeout, virtual_time};
 
 use super::Clerk;
 use crate::{

@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 
 use super::{Clerk, RETRY_INTERVAL, RPC_TIMEOUT, Shared, machine::Machine, usable_lease};
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     clerk::api::Locks as _,
     protocol::{
         error::Error,
@@ -29,7 +29,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The session whose locks a clerk inherits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct Predecessor {
     /// The session.
     pub session: SessionId,
@@ -168,7 +167,7 @@ impl Shared {
         let mut held = Vec::new();
         loop {
             self.check_usable()?;
-            let is_home_only = !transfer.dry_run && InternalBug::TransferOfHomeOnly.is_enabled();
+            let is_home_only = !transfer.dry_run && Bug::TransferOfHomeOnly.is_enabled();
             let others: Vec<Arc<dyn Service>> = {
                 let links = self.links.lock();
                 let others = links.iter().skip(1).filter(|_| !is_home_only);

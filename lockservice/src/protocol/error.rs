@@ -78,6 +78,6 @@ impl Error {
     /// No retry can succeed then.
     #[must_use]
     pub fn is_certificate_revoked(&self) -> bool {
-        matches!(self, Self::Protocol(reason) if wire::internal::is_revocation(reason))
+        matches!(self, Self::Protocol(reason) if wire::is_revocation(reason))
     }
 }

@@ -5,7 +5,6 @@ use crate::protocol::namespace::Namespace;
 
 /// The properties of a session that are fixed when it opens.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct Profile {
     /// The volume of the session; `None` in the default namespace.
     pub volume: Option<SessionVolume>,
@@ -20,7 +19,6 @@ pub struct Profile {
 
 /// A volume with a namespace of its own.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct SessionVolume {
     /// The namespace of the volume's locks.
     pub namespace: Namespace,
@@ -30,7 +28,6 @@ pub struct SessionVolume {
 
 /// The job of a session that other clients must recognize.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Purpose {
     /// It takes snapshots for read replicas, and changes no file.
     Publisher,
@@ -40,7 +37,6 @@ pub enum Purpose {
 
 /// Which clients may recover a session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum RecoveryClass {
     /// A client of any version.
     Unrestricted,

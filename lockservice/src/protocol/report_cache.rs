@@ -61,7 +61,7 @@ impl ReportCache {
 mod tests {
     use std::{sync::Arc, time::Duration};
 
-    use world::internal::testing::{test_world, virtual_time};
+    use world::testing::{test_world, virtual_time};
 
     use super::*;
     use crate::{

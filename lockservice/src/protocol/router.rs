@@ -196,7 +196,7 @@ impl Router {
             if tried % members.len() == 0 {
                 self.members.request_refresh();
                 let now = self.world.clock.now();
-                let pause = wire::internal::pause_between_rounds(now.since(started));
+                let pause = wire::pause_between_rounds(now.since(started));
                 if let Outcome::Reply(node, reply) = attempts.wait(None, now + pause).await? {
                     break (node, reply);
                 }
@@ -503,7 +503,7 @@ mod tests {
     use futures_util::{FutureExt as _, stream::BoxStream};
     use world::{
         Time,
-        internal::testing::{test_world, virtual_time},
+        testing::{test_world, virtual_time},
     };
 
     use super::{Member, Router, attempt_timeout};

@@ -95,7 +95,6 @@ pub trait Service: Store {
     async fn sessions(&self, deadline: Time) -> Result<Vec<SessionRow>, Error>;
 
     /// Lists the sessions, with the given kind of reports.
-    #[doc(hidden)]
     async fn list_sessions(&self, _: Reports, deadline: Time) -> Result<Vec<SessionRow>, Error> {
         self.sessions(deadline).await
     }
@@ -122,7 +121,6 @@ pub trait Service: Store {
     /// silence, the session can then renew only once this call has returned an empty list.
     ///
     /// Fails with [`Error::Protocol`] until all coordinators run version 7.
-    #[doc(hidden)]
     async fn resume(&self, _: Resume, _: Time) -> Result<Forfeited, Error> {
         Err(Error::Protocol("this service takes no locks from silent sessions".to_owned()))
     }
@@ -140,7 +138,6 @@ pub trait Service: Store {
 
     /// For each of `spans`, whether a request of `session` would wait for a holder that is dead or has
     /// missed a renewal. The answer is only a hint, for requests that the caller can do without.
-    #[doc(hidden)]
     async fn find_silent_blockers(
         &self,
         _: SessionId,

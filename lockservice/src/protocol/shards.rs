@@ -50,7 +50,6 @@ pub async fn sessions(home: Arc<dyn Service>, deadline: Time) -> Result<Vec<Sess
 ///
 /// # Errors
 /// If a shard does not reply.
-#[doc(hidden)]
 pub async fn list_sessions(
     home: Arc<dyn Service>,
     reports: Reports,

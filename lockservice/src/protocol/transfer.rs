@@ -12,7 +12,6 @@ use crate::protocol::{
 
 /// A request to one shard to move the locks of one session to another.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct Transfer {
     /// The session that has the locks.
     pub from: SessionId,
@@ -28,7 +27,6 @@ pub struct Transfer {
 
 /// The state of a shard after a [`Transfer`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct Transferred {
     /// The groups that the shard serves, and in which nothing is left to move.
     pub groups: Vec<LockGroup>,

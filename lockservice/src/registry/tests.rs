@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use world::{
     Time,
-    internal::testing::{test_world, virtual_time},
+    testing::{test_world, virtual_time},
 };
 
 use super::{

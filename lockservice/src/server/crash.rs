@@ -6,7 +6,7 @@ use world::Time;
 
 use super::{Server, monitoring};
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     protocol::{error::Error, message::Command, name::SessionId},
 };
 
@@ -21,7 +21,7 @@ impl Server {
     ) -> Result<(), Error> {
         self.engine.barrier(deadline).await?;
         // A cluster that was created again hands out the same session IDs.
-        let is_reported = |found| found == nonce || InternalBug::CrashOfOtherSession.is_enabled();
+        let is_reported = |found| found == nonce || Bug::CrashOfOtherSession.is_enabled();
         let client = self.client_of(session).filter(|client| is_reported(client.nonce));
         if client.is_none() || !self.look(|table| table.is_live(session)) {
             return Err(Error::Expired);

@@ -46,9 +46,6 @@ pub struct InMemory {
     applied: watch::Sender<u64>,
 }
 
-// The releases have this auto trait. A panic cannot leave the counter in `applied` half-changed.
-impl std::panic::UnwindSafe for InMemory {}
-
 impl Default for InMemory {
     fn default() -> Self {
         Self { table: Mutex::new(Table::new()), applied: watch::Sender::new(0) }

@@ -11,7 +11,7 @@ use std::{
 };
 
 use futures_util::{StreamExt, future::join_all};
-use world::{Task, Time, World, internal::background};
+use world::{Task, Time, World, background};
 
 use super::{Inner, Server};
 use crate::{

@@ -11,7 +11,7 @@ use std::{
 use world::Time;
 
 use crate::{
-    bug::{self, Bug, InternalBug},
+    bug::Bug,
     protocol::{
         message::{Renewal, SessionRow},
         name::SessionId,
@@ -107,7 +107,7 @@ impl Leases {
         let mut expired = Vec::new();
         let mut old = std::mem::take(&mut self.0);
         for &session in live {
-            let first = if bug::is_enabled(Bug::NoFirstLease) { Duration::ZERO } else { lease };
+            let first = if Bug::NoFirstLease.is_enabled() { Duration::ZERO } else { lease };
             let mut held = old.remove(&session).unwrap_or_else(|| Lease::new(now + first));
             if held.until < now && !kept.contains(&session) {
                 held.expiring = true;
@@ -154,8 +154,7 @@ impl Leases {
         let was_overdue = |it: &Lease| {
             it.is_overdue(now, lease) || it.returned.is_some_and(|at| now.since(at) < lease)
         };
-        self.0.get(&session).is_some_and(was_overdue)
-            && !InternalBug::FirstBackExpiresOthers.is_enabled()
+        self.0.get(&session).is_some_and(was_overdue) && !Bug::FirstBackExpiresOthers.is_enabled()
     }
 
     /// Refuses further renewals of `session`. The current lease runs to its end, because the client
@@ -163,7 +162,7 @@ impl Leases {
     pub fn stop_renewing(&mut self, session: SessionId, now: Time) {
         if let Some(lease) = self.0.get_mut(&session).filter(|lease| !lease.expiring) {
             lease.expiring = true;
-            if bug::is_enabled(Bug::DoomedAtOnce) {
+            if Bug::DoomedAtOnce.is_enabled() {
                 lease.until = now;
             }
         }

@@ -1,7 +1,7 @@
 //! The server's metrics, and its log of sessions that begin and end.
 
 use metrics::{Snapshot, catalog};
-use world::internal::notes::{Topic, note};
+use world::notes::{Topic, note};
 
 use super::Server;
 use crate::protocol::{

@@ -15,7 +15,7 @@ use world::{Time, World};
 
 use super::{Server, engine::Engine};
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     protocol::{
         error::Error,
         name::{Name, SessionId},
@@ -91,7 +91,7 @@ impl Relays {
     fn recovery_time(&mut self, dead: SessionId, now: Time) -> Time {
         self.routes.remove(&dead);
         let last = *self.last_replies.entry(dead).or_insert(Some(now));
-        let last = last.filter(|_| !bug::is_enabled(Bug::RecoveredUnderLoan));
+        let last = last.filter(|_| !Bug::RecoveredUnderLoan.is_enabled());
         // The tenth covers the drift between the clocks.
         last.map_or(now, |last| last + MAX_REPLY_LIFETIME * 11 / 10)
     }

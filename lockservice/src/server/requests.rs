@@ -11,7 +11,7 @@ use world::Time;
 
 use super::{Server, SessionEnd, Stream, forfeiture::not_resumed, groups, monitoring};
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     protocol::{
         error::Error,
         forfeiture::{Forfeited, Resume},
@@ -123,7 +123,7 @@ impl Service for Server {
     }
 
     async fn listen(&self, session: SessionId, deadline: Time) -> Result<Events, Error> {
-        if !bug::is_enabled(Bug::ListenAtDeposed) {
+        if !Bug::ListenAtDeposed.is_enabled() {
             self.engine.barrier(deadline).await?;
         }
         let mut inner = self.inner.lock();
@@ -161,7 +161,7 @@ impl Service for Server {
                 renewal.report.len()
             )));
         }
-        if !bug::is_enabled(Bug::RenewalByDeposed) {
+        if !Bug::RenewalByDeposed.is_enabled() {
             self.engine.barrier(deadline).await?;
         }
         let mut inner = self.inner.lock();

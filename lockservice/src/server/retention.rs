@@ -25,7 +25,7 @@ use world::Time;
 
 use super::{Inner, MAX_WAITERS_CHECKED, Server, monitoring};
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     protocol::{
         error::Error,
         message::{LockOp, Reply},
@@ -194,11 +194,11 @@ impl Server {
         let is_kept = |(session, retention): &&(SessionId, Retention)| {
             inner.leases.silent_for(*session, now).is_some_and(|time| time < retention.duration)
                 && !self.is_revoked(*session)
-                && !InternalBug::SilentSessionExpires.is_enabled()
+                && !Bug::SilentSessionExpires.is_enabled()
         };
         let mut kept: BTreeSet<SessionId> =
             retained.iter().filter(is_kept).map(|(session, _)| *session).collect();
-        if !kept.is_empty() && !InternalBug::SilentHolderBlocks.is_enabled() {
+        if !kept.is_empty() && !Bug::SilentHolderBlocks.is_enabled() {
             let counts = |session| !self.was_cut_off(inner, session, now);
             for (session, waiter) in self.awaited_among(inner, &kept, &counts, true) {
                 let needed_by = self.client_of(waiter).map(|client| monitoring::describe(&client));

@@ -5,7 +5,6 @@ use crate::protocol::message::Client;
 
 /// How a session ends.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-#[non_exhaustive]
 pub enum SessionEnd {
     /// Its client closes it.
     Closed,

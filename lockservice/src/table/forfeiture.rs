@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use super::{State, Table};
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     protocol::{
         forfeiture::{Forfeited, Resume},
         message::Reply,
@@ -115,7 +115,7 @@ impl<'a> Forfeiture<'a> {
     pub(crate) fn must_resume(&self) -> bool {
         let row = self.table.live(self.session).filter(|row| row.forfeitable.is_some());
         row.is_some_and(|row| row.retention.is_silent || !row.forfeited.spans.is_empty())
-            && !InternalBug::RenewalHidesForfeiture.is_enabled()
+            && !Bug::RenewalHidesForfeiture.is_enabled()
     }
 }
 

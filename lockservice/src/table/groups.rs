@@ -12,7 +12,7 @@ use super::{
     slots::{GroupState, Slot},
 };
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     protocol::{
         group::{LockGroup, MoveId, Shard},
         message::{
@@ -104,7 +104,7 @@ impl Table {
 
     fn apply_session_update(&mut self, update: SessionUpdate) -> GroupReply {
         self.newest = self.newest.max(update.newest);
-        if update.after.0 == self.next_session || bug::is_enabled(Bug::LateNewsBelieved) {
+        if update.after.0 == self.next_session || Bug::LateNewsBelieved.is_enabled() {
             for (session, lives) in update.fresh {
                 let state = if lives { State::Live } else { State::Dead { recoverer: None } };
                 self.sessions.insert(session, announced_session(session, state));
@@ -204,7 +204,7 @@ impl Table {
         if named.any(|session| self.is_unannounced(session)) {
             return GroupReply::Met(SessionId(self.next_session));
         }
-        if !bug::is_enabled(Bug::NumbersFallOverAMove) {
+        if !Bug::NumbersFallOverAMove.is_enabled() {
             self.newest = self.newest.max(part.newest);
         }
         for (span, mut owners) in part.pieces {
@@ -234,7 +234,7 @@ impl Table {
     fn start_serving(&mut self, group: LockGroup, by: MoveId, waiters: BTreeMap<u64, Waiter>) {
         let mut needs = Vec::new();
         for waiter in waiters.into_values() {
-            if self.is_live(waiter.session) && !bug::is_enabled(Bug::WaitersLostInAMove) {
+            if self.is_live(waiter.session) && !Bug::WaitersLostInAMove.is_enabled() {
                 needs.push(waiter.request.need);
                 self.queue.push(waiter);
             }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     protocol::{
         message::Owner,
         name::{Grant, Mode, SessionId},
@@ -25,7 +25,7 @@ impl Hold {
     pub(crate) fn conflicts(&self, session: SessionId, mode: Mode) -> bool {
         match self {
             Self::Exclusive(owner, _) => *owner != session,
-            Self::Shared(_) if bug::is_enabled(Bug::SharedIgnored) => false,
+            Self::Shared(_) if Bug::SharedIgnored.is_enabled() => false,
             Self::Shared(owners) => {
                 mode == Mode::Exclusive && owners.keys().any(|owner| *owner != session)
             }

@@ -16,7 +16,7 @@ use super::{
     queue::{WaitList, Waiter},
 };
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     protocol::{
         message::{Acquire, Event, LockOp, Owner, Seq, Ticket},
         name::{Grant, Held, Mode, Name, SessionId, Span},
@@ -106,7 +106,7 @@ impl Table {
             LockOp::Able => self.able(session),
             LockOp::At(..) => {}
             LockOp::Seen(grant) => {
-                if !bug::is_enabled(Bug::SeenIgnored) {
+                if !Bug::SeenIgnored.is_enabled() {
                     self.raise_grant_number(grant);
                 }
             }
@@ -223,7 +223,7 @@ impl Table {
             return;
         }
         let mut revokes = self.revocations_for(session, &held);
-        if bug::is_enabled(Bug::RevokeForgotten) {
+        if Bug::RevokeForgotten.is_enabled() {
             revokes.clear();
         }
         self.notify(session, || Event::Granted { ticket, held });

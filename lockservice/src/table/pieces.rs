@@ -6,7 +6,7 @@ use super::{
     session_index::SessionIndex,
 };
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     protocol::{
         group::is_segment_start,
         message::Owner,
@@ -295,7 +295,7 @@ impl Pieces {
         let Some(piece) = self.map.get_mut(start) else { return };
         let rest = Piece { start: at, ..piece.clone() };
         piece.end = at;
-        if bug::is_enabled(Bug::SplitLosesRange) {
+        if Bug::SplitLosesRange.is_enabled() {
             return;
         }
         self.index.split_at(&rest.hold, at);

@@ -10,7 +10,7 @@ use wire::rights::{self, Access, SessionOwner};
 
 use super::{Session, State, Table};
 use crate::{
-    bug::{self, Bug, InternalBug},
+    bug::Bug,
     protocol::{
         message::{Client, Event, Kind, Reply},
         name::{Grant, SessionId, Span},
@@ -22,7 +22,7 @@ use crate::{
 impl Session {
     /// Whether the session may be assigned a recovery.
     pub(super) fn is_recoverer(&self) -> bool {
-        let is_silent = self.retention.is_silent && !InternalBug::SilentRecoverer.is_enabled();
+        let is_silent = self.retention.is_silent && !Bug::SilentRecoverer.is_enabled();
         self.state == State::Live && self.client.able && !is_silent
     }
 }
@@ -72,7 +72,7 @@ impl Table {
     pub(super) fn expire(&mut self, sessions: &[SessionId], overdue: &[SessionId]) -> Reply {
         for &session in sessions {
             self.mark_dead(session);
-            if bug::is_enabled(Bug::NotRecovered) {
+            if Bug::NotRecovered.is_enabled() {
                 self.end_session(session);
             }
         }
@@ -192,7 +192,7 @@ impl Table {
                 State::Dead { recoverer: None } => true,
                 State::Dead { recoverer: Some(by) } => {
                     !self.is_known(by)
-                        || (bug::is_enabled(Bug::RecoveryReassigned) && !self.is_live(by))
+                        || (Bug::RecoveryReassigned.is_enabled() && !self.is_live(by))
                 }
             })
             .map(|(&session, _)| session)
@@ -212,7 +212,7 @@ impl Table {
                 .filter(|(_, row)| row.profile.can_recover(dead_profile))
                 .filter(|(_, row)| {
                     row.profile.namespace() == dead_profile.namespace()
-                        || bug::is_enabled(Bug::RecovererOfOtherVolume)
+                        || Bug::RecovererOfOtherVolume.is_enabled()
                 })
                 .map(|(&able, _)| able)
                 .min_by_key(|able| (overdue.contains(able), load.get(able), *able));

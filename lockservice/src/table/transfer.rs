@@ -6,7 +6,7 @@ use wire::rights::SessionOwner;
 
 use super::Table;
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     protocol::{
         group::{LockGroup, Shard},
         message::{Owner, Reply, Ticket},
@@ -38,7 +38,7 @@ impl Table {
         let mut new = Vec::new();
         for held in old {
             self.pieces.release(&held, from);
-            if InternalBug::TransferServesWaiters.is_enabled() {
+            if Bug::TransferServesWaiters.is_enabled() {
                 self.grant_waiters(&[held.span]);
                 if !self.pieces.is_available(held.span, held.mode, to) {
                     continue;

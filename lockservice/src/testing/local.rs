@@ -37,7 +37,6 @@ impl LocalLocks {
     }
 
     /// As [`Self::new`], with leases that end during a test.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_lease(world: World, lease: Duration) -> Self {
         let engine = Arc::new(InMemory::default());

@@ -19,7 +19,7 @@ use rand_xoshiro::{
     rand_core::{Rng as _, SeedableRng as _},
 };
 use wire::NodeId;
-use world::internal::testing::{DEADLINE, eventually, sleep, virtual_time};
+use world::testing::{DEADLINE, eventually, sleep, virtual_time};
 
 use crate::harness::{Cluster, LEASE};
 

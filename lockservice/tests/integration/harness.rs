@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use wire::{ClusterId, Identity, NodeId, ServerHandle};
 use world::{
     Address, World,
-    internal::testing::{DEADLINE, sleep, test_world, timeout},
+    testing::{DEADLINE, sleep, test_world, timeout},
 };
 
 /// Outlasts an election with a split vote.

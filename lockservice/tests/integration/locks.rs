@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use lockservice::{Clerk, Locks, Mode, Name, Remote, Service, Span, internal::Reports};
+use lockservice::{Clerk, Locks, Mode, Name, Remote, Reports, Service, Span};
 use wire::{ClusterId, Identity, NodeId};
-use world::internal::testing::{DEADLINE, eventually, sleep, virtual_time};
+use world::testing::{DEADLINE, eventually, sleep, virtual_time};
 
 use crate::harness::{Cluster, LEASE};
 

@@ -8,7 +8,7 @@ use lockservice::{
 };
 use world::{
     World,
-    internal::testing::{sleep, virtual_time},
+    testing::{sleep, virtual_time},
 };
 
 use crate::harness::{Cluster, LEASE, config};

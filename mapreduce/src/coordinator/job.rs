@@ -124,7 +124,7 @@ pub struct Summary {
 /// # Errors
 /// If the spec, input or output is invalid, or a task fails too often. The output directory is then
 /// removed. [`Error::Deposed`] means that the job continues under another coordinator.
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn run(
     world: &World,
     cluster: &Cluster,
@@ -140,7 +140,7 @@ pub async fn run(
 ///
 /// # Errors
 /// As [`run`].
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn run_with_discovery(
     world: &World,
     cluster: &Cluster,

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::scheduler::{Event, Rules};
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     data::{counters::Counters, files::Files, input::plan::Split},
     error::Error,
     protocol::{
@@ -133,7 +133,7 @@ impl Entry {
             return Ok(None);
         }
         let Some(text) = rest.get(..length) else { return Ok(None) };
-        if crc_fast::crc32_iscsi(text) != word(crc) && !bug::is_enabled(Bug::DamagedEntryTaken) {
+        if crc_fast::crc32_iscsi(text) != word(crc) && !Bug::DamagedEntryTaken.is_enabled() {
             return Ok(None);
         }
         // The checksum is valid, so an unknown entry comes from another release.

@@ -8,7 +8,6 @@ mod members;
 
 /// A compression format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Codec {
     /// gzip (`.gz`).
     Gzip,

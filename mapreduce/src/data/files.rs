@@ -10,11 +10,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use fs::{
-    Fs, InodeNo, Kind,
-    internal::{FileError, View, escaped_path},
-    path,
-};
+use fs::{FileError, Fs, InodeNo, Kind, View, escaped_path, path};
 
 pub use fs::permissions::User;
 

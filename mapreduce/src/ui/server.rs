@@ -12,8 +12,8 @@ use hyper::{
     header::{self, HeaderValue},
 };
 use tokio::sync::{Semaphore, watch};
-use wire::internal::{HttpOptions, serve_http};
-use world::{Address, World, internal::background::Owned};
+use wire::{HttpOptions, serve_http};
+use world::{Address, World, background::Owned};
 
 use super::pages::JobPages;
 use crate::{
@@ -34,7 +34,7 @@ const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; style-src 'unsafe-inl
 /// A status page server, which runs until it is dropped.
 pub struct StatusPage {
     address: Address,
-    task: Owned,
+    _task: Owned,
 }
 
 impl StatusPage {
@@ -42,7 +42,7 @@ impl StatusPage {
     ///
     /// # Errors
     /// If the address is reachable from other hosts or cannot be bound.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn serve(world: &World, address: &Address, watch: &Watch) -> Result<Self, Error> {
         if !address.is_local() {
             return Err(Error::Spec(format!(
@@ -68,20 +68,13 @@ impl StatusPage {
             title_case: true,
         };
         let respond = move |request| Arc::clone(&site).route(request).map(Ok);
-        Ok(Self { address, task: serve_http(world, listener, options, respond) })
+        Ok(Self { address, _task: serve_http(world, listener, options, respond) })
     }
 
     /// The URL of the page.
     #[must_use]
     pub fn url(&self) -> String {
         format!("http://{}/", self.address)
-    }
-}
-
-// Released types keep their trait implementations.
-impl Drop for StatusPage {
-    fn drop(&mut self) {
-        self.task.abort();
     }
 }
 

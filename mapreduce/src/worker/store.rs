@@ -16,7 +16,7 @@ use world::{File, OpenMode, Time, World};
 
 use super::monitor::AttemptMonitor;
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     data::{
         files::User,
         shuffle::run::{Packer, Segment},
@@ -147,7 +147,7 @@ impl JobStore {
             *newest = term;
             self.cancel();
         }
-        term == *newest || bug::is_enabled(Bug::DeposedObeyed)
+        term == *newest || Bug::DeposedObeyed.is_enabled()
     }
 
     /// The newest coordinator term seen.

@@ -11,7 +11,7 @@ use std::{
 use futures_util::FutureExt as _;
 use world::{
     World,
-    internal::testing::{DEADLINE, test_world, virtual_time},
+    testing::{DEADLINE, test_world, virtual_time},
 };
 
 use super::{Config, Worker};

@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use world::internal::testing::{test_world, virtual_time};
+use world::testing::{test_world, virtual_time};
 
 /// Runs the job from `make` on `input` (name, content). Returns the summary and the output parts.
 async fn run(

@@ -12,7 +12,7 @@ use std::{
 use anyhow::{Context as _, Result};
 use launcher::Scratch;
 use rustix::mm::{MapFlags, ProtFlags, mmap, munmap};
-use world::internal::procfs::Task;
+use world::procfs::Task;
 
 /// Creates the scratch directory of a benchmark in `parent`.
 pub(crate) fn scratch_in(parent: &Path) -> Result<Scratch> {

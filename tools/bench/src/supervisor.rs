@@ -15,7 +15,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use launcher::{detach, mount_points};
 use rustix::process::{self, Pid, Signal, WaitOptions};
 use tokio::signal::unix::{SignalKind, signal};
-use world::internal::procfs;
+use world::procfs;
 
 use crate::{measure::scratch_in, user};
 

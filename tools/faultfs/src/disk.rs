@@ -64,7 +64,7 @@ impl Disk {
     /// # Errors
     /// If the subdirectories cannot be created.
     pub fn open(backing: &Path) -> io::Result<Self> {
-        let (live, trash) = (backing.join(crate::internal::LIVE), backing.join("graves"));
+        let (live, trash) = (backing.join(crate::LIVE), backing.join("graves"));
         for dir in [&live, &trash] {
             fs::create_dir_all(dir)?;
         }

@@ -24,13 +24,6 @@ pub use disk::Disk;
 
 use std::{io, path::Path};
 
-/// Items for Plumeria's own crates. They are no part of the API.
-#[doc(hidden)]
-pub mod internal {
-    /// The subdirectory of the backing directory whose content the mount shows.
-    pub const LIVE: &str = "live";
-}
-
 /// Serves `backing` at `mountpoint` until it is unmounted.
 ///
 /// # Errors
@@ -44,3 +37,6 @@ pub fn serve(backing: &Path, mountpoint: &Path) -> io::Result<()> {
     ];
     fuser::mount(adapter::Adapter::new(disk), mountpoint, &config)
 }
+
+/// The subdirectory of the backing directory whose content the mount shows.
+pub const LIVE: &str = "live";

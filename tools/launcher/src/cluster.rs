@@ -22,7 +22,6 @@ use crate::{
 /// The process NAME has the configuration file `NAME.toml` and the log `NAME.log`. Dropping the
 /// launcher kills the processes, unmounts, and removes the directory. During a panic it also prints
 /// the logs.
-#[non_exhaustive]
 pub struct Launcher {
     program: PathBuf,
     environment: Vec<(&'static str, String)>,
@@ -44,8 +43,7 @@ impl Launcher {
         }
     }
 
-    /// Sets variables for all later commands. This is no part of the API.
-    #[doc(hidden)]
+    /// Sets variables for all later commands.
     pub fn set_environment(&mut self, variables: Vec<(&'static str, String)>) {
         self.environment = variables;
     }

@@ -12,7 +12,6 @@ use std::{
 use crate::wait::retry;
 
 /// A child process that is killed on drop.
-#[non_exhaustive]
 pub struct Process(Child);
 
 impl Process {
@@ -60,7 +59,6 @@ impl Drop for Process {
 }
 
 /// Receives what a process reports to systemd.
-#[non_exhaustive]
 pub struct Notifications(UnixDatagram);
 
 impl Notifications {

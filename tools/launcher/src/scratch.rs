@@ -13,7 +13,6 @@ use crate::mounts::mount_points;
 const THREADS: usize = 64;
 
 /// A new directory. It is removed on drop, unless something is still mounted in it.
-#[non_exhaustive]
 pub struct Scratch(PathBuf);
 
 impl Scratch {

@@ -17,7 +17,7 @@ use std::{
 
 use raft::{Event, HardState, Node, Stored, Term};
 use wire::NodeId;
-use world::{World, internal::Backoff};
+use world::{Backoff, World};
 
 use super::{driver::Shared, runtime::Work};
 use crate::{error::Error, machine::StateMachine, status::Status};

@@ -35,7 +35,6 @@ pub struct StoredLog {
 }
 
 /// A group's state at the end of one node's log.
-#[non_exhaustive]
 pub struct Replayed<M> {
     /// The state machine.
     pub machine: M,

@@ -20,7 +20,7 @@ use parking_lot::{Condvar, Mutex};
 use raft::{Checkpoint, HardState, Index, Persist, Position, Sequence};
 use tokio::sync::{Notify, oneshot};
 use wire::{Identity, NodeId};
-use world::{Disk, File, OpenMode, Time, World, internal::background};
+use world::{Disk, File, OpenMode, Time, World, background};
 
 use crate::{
     config::GroupId,
@@ -118,7 +118,7 @@ impl Runtime {
     /// # Errors
     /// [`Error::Damaged`] and [`Error::File`] name the file. [`Error::Refused`] means an
     /// unsupported version.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn open(world: &World, me: Identity, dir: &Path, peers: bool) -> Result<Self, Error> {
         let owner = Owner { cluster: me.cluster, node: me.node, versions: me.versions };
         let lock = lock(world, dir).await?;

@@ -45,7 +45,6 @@ pub async fn fetch_status(
 
 /// The state of a remote node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct NodeReport {
     /// The state of each group.
     pub groups: Vec<GroupReport>,
@@ -113,7 +112,7 @@ impl StatusClient {
 /// # Errors
 /// The outer error is a transport failure or timeout. The inner one is the node's refusal;
 /// [`Error::NotLeader`] names the leader.
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn send_admin_command(
     world: &World,
     me: Identity,

@@ -13,7 +13,7 @@ use raft::{Body, Message, codec};
 use tokio::sync::watch;
 use tonic::{Request, Response, Status, Streaming};
 use wire::{Identity, NodeId, Role};
-use world::internal::notes::{Topic, note_change};
+use world::notes::{Topic, note_change};
 use world::{Address, Task, Time, World};
 
 use crate::{

@@ -18,10 +18,10 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use crc_fast::{CrcAlgorithm, Digest};
 use parking_lot::Mutex;
 use raft::{Checkpoint, Chunk, Configuration, Index, Position, Term, codec};
-use world::{Disk, File, OpenMode, internal::make_durable};
+use world::{Disk, File, OpenMode, make_durable};
 
 use crate::{
-    bug::{self, Bug, InternalBug},
+    bug::Bug,
     config::GroupId,
     error::{Error, REBUILD_HINT},
     storage::log::{Owner, check_version, seal_header, u64_at},
@@ -108,7 +108,7 @@ impl CheckpointStore {
     pub(crate) fn find_incoming(&self) -> Option<(Checkpoint, u64)> {
         let path = self.path("incoming");
         let file = self.0.disk.open(&path, OpenMode::Write).ok()?;
-        if !InternalBug::TrustCachedChunks.is_enabled() {
+        if !Bug::TrustCachedChunks.is_enabled() {
             make_durable(&*file).ok()?;
         }
         let checkpoint = self.header(&path, file.as_ref()).ok()?;
@@ -140,7 +140,7 @@ impl CheckpointStore {
             let (size, digest) = out.finish()?;
             let checkpoint = Checkpoint { last, configuration, size, digest };
             file.write_all_at(&self.encode_header(&checkpoint), 0)?;
-            if !bug::is_enabled(Bug::CheckpointUnsynced) {
+            if !Bug::CheckpointUnsynced.is_enabled() {
                 file.sync()?;
             }
             Ok((checkpoint, file))

@@ -27,11 +27,7 @@ use raft::{Entry, HardState, Index, Persist, Position};
 use wire::{ClusterId, NodeId, Versions};
 use world::{Disk, File, OpenMode};
 
-use crate::{
-    bug::{self, Bug},
-    config::GroupId,
-    error::Error,
-};
+use crate::{bug::Bug, config::GroupId, error::Error};
 
 pub(crate) mod format;
 mod recover;
@@ -299,7 +295,7 @@ fn make_segment(
     file.write_all_at(&bytes, 0)?;
     file.sync()?;
     disk.rename(&temp_path, path)?;
-    if !bug::is_enabled(Bug::LogNameUnsynced) {
+    if !Bug::LogNameUnsynced.is_enabled() {
         disk.sync_dir(path.parent().unwrap_or(Path::new(".")))?;
     }
     Ok((file, end as u64))

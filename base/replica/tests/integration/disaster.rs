@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fs, time::Duration};
 
 use replica::{Change, Generation, Index, NewLog, Role, StoredLog};
 use wire::{Identity, NodeId};
-use world::internal::testing::virtual_time;
+use world::testing::virtual_time;
 
 use crate::testing::cluster::{CLUSTER, Cluster, GROUP, Sum, number};
 

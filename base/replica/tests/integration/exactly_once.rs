@@ -13,7 +13,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use replica::{CallNumber, Caller, Client, ClientId, Endpoint, Error, Host};
 use wire::NodeId;
-use world::{Time, internal::testing::virtual_time};
+use world::{Time, testing::virtual_time};
 
 fn caller(client: ClientId, number: u64, floor: u64) -> Caller {
     Caller { client, number: CallNumber(number), floor: CallNumber(floor) }

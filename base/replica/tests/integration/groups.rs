@@ -7,7 +7,7 @@ use replica::{GroupConfig, GroupId, Host, LocalMesh, Runtime};
 use wire::{Identity, NodeId, Role};
 use world::{
     World,
-    internal::testing::{DEADLINE, test_world, virtual_time},
+    testing::{DEADLINE, test_world, virtual_time},
     testing::{FaultyDisk, Operation},
 };
 

@@ -5,7 +5,7 @@ use std::fs;
 use crate::testing::cluster::{Cluster, number};
 use replica::{Change, Error, ReadMode, Status};
 use wire::NodeId;
-use world::internal::testing::{sleep, virtual_time};
+use world::testing::{sleep, virtual_time};
 
 /// Waits until the node's status satisfies `done`.
 pub(crate) async fn wait_until(

@@ -20,8 +20,8 @@ use replica::{Caller, Client, ClientId, Endpoint, Error, GroupConfig, Host, Loca
 use wire::NodeId;
 use world::{
     Time, World,
-    internal::testing::{DEADLINE, test_world, virtual_time},
     testing::FaultyDisk,
+    testing::{DEADLINE, test_world, virtual_time},
 };
 
 const NODES: u64 = 3;

@@ -4,7 +4,7 @@ use std::{fs, path::PathBuf};
 
 use replica::{Change, Role};
 use wire::NodeId;
-use world::internal::testing::virtual_time;
+use world::testing::virtual_time;
 
 use crate::{
     membership::{change, wait_until},

@@ -6,7 +6,7 @@ use crate::testing::cluster::{Cluster, number};
 use replica::{Error, Role};
 use wire::NodeId;
 use world::{
-    internal::testing::virtual_time,
+    testing::virtual_time,
     testing::{FaultyDisk, Operation},
 };
 

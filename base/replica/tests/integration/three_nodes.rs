@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use crate::testing::cluster::{Cluster, number};
 use replica::Error;
 use wire::NodeId;
-use world::{internal::testing::virtual_time, testing::FaultyDisk};
+use world::{testing::FaultyDisk, testing::virtual_time};
 
 async fn all_apply_the_same(cluster: &Cluster) {
     for value in 1..=20 {

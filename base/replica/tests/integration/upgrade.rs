@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::testing::cluster::Cluster;
 use replica::Error;
 use wire::{NodeId, VERSIONS, Version};
-use world::internal::testing::virtual_time;
+use world::testing::virtual_time;
 
 const SIZE: u64 = 3;
 

@@ -225,6 +225,20 @@ impl Client {
         let stopped = |_| Err(Error::unreachable(&shared.address, "the process is stopping"));
         connected.await.unwrap_or_else(stopped)
     }
+
+    /// As [`Client::call`] or [`Client::call_checksummed`]. The time in which the connection moves bytes,
+    /// or answers earlier calls, does not count towards `deadline`.
+    ///
+    /// # Errors
+    /// As for [`Client::call`].
+    pub async fn call_patiently(
+        &self,
+        request: Message,
+        deadline: Time,
+        is_checksummed: bool,
+    ) -> Result<Message, Error> {
+        self.send(request, (deadline, Limit::IdleTime), is_checksummed).await
+    }
 }
 
 /// Closes a connection whose handshake has failed or timed out.
@@ -419,7 +433,7 @@ impl Connection {
 #[cfg(test)]
 mod tests {
     use async_trait::async_trait;
-    use world::internal::testing::DEADLINE;
+    use world::testing::DEADLINE;
 
     use super::*;
     use crate::{

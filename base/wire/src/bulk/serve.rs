@@ -5,7 +5,7 @@ use std::{pin::pin, sync::Arc, task::Poll, time::Duration};
 
 use futures_util::future::{BoxFuture, Either, poll_fn, select};
 use tokio::sync::{Semaphore, mpsc, watch};
-use world::{Listener, Stream, World, internal::background};
+use world::{Listener, Stream, World, background};
 
 use super::{
     Service,

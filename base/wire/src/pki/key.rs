@@ -22,7 +22,7 @@ impl Fingerprint {
 
 impl fmt::Display for Fingerprint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&world::internal::hex::encode(&self.0))
+        f.write_str(&world::hex::encode(&self.0))
     }
 }
 

@@ -10,7 +10,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use world::{Clock, Disk, Task, Time, Wall, World, internal::background};
+use world::{Clock, Disk, Task, Time, Wall, World, background};
 
 use super::{config::Configs, live::LiveConnections, paths::Paths};
 use crate::{

@@ -14,10 +14,7 @@ use std::{
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use world::{
-    Address, World,
-    internal::{Backoff, Budget},
-};
+use world::{Address, Backoff, Budget, World};
 
 use super::{
     dial::Dialer,

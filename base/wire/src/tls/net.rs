@@ -7,8 +7,9 @@ use std::{
 };
 
 use async_trait::async_trait;
-use world::{Address, Listener, Net, Stream, World, internal::Budget};
+use world::{Address, Budget, Listener, Net, Stream, World};
 
+use super::Route;
 use super::credentials::{Credentials, Mode};
 use crate::pki::{Error, Fingerprint};
 
@@ -109,4 +110,33 @@ pub fn credentials(world: &World) -> Option<Credentials> {
 #[must_use]
 pub fn is_required(world: &World) -> bool {
     credentials(world).is_some_and(|credentials| credentials.mode() == Mode::Require)
+}
+
+/// How connections avoid a fault of the direct path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Detour {
+    /// They use the same path with small packets.
+    SmallPackets,
+    /// Another server relays them.
+    Relay,
+}
+
+/// The servers that this process reaches only by a detour.
+#[must_use]
+pub fn detours(world: &World) -> Vec<(Address, Detour)> {
+    let routes = credentials(world).into_iter().flat_map(|own| own.paths().routes());
+    let detours = routes.filter_map(|(address, route)| match route {
+        Route::Direct => None,
+        Route::SmallPackets => Some((address, Detour::SmallPackets)),
+        Route::Relay(_) => Some((address, Detour::Relay)),
+    });
+    detours.collect()
+}
+
+/// Lets this process also relay to the addresses for which `is_server` holds. Only the first call
+/// has an effect.
+pub fn relay_to(world: &World, is_server: impl Fn(&Address) -> bool + Send + Sync + 'static) {
+    if let Some(own) = credentials(world) {
+        own.paths().is_listed.get_or_init(|| Box::new(is_server));
+    }
 }

@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 use wire::{ClusterId, Error, Happened, Identity, NodeId, Role, bulk, bulk::Message};
 use world::{
     Address, Time, World,
-    internal::testing::{DEADLINE, test_world, virtual_time},
+    testing::{DEADLINE, test_world, virtual_time},
 };
 
 const ECHO: u16 = 1;

@@ -15,7 +15,7 @@ use tower::Service;
 use wire::{ClusterId, Error, Happened, Identity, NodeId, Role, ServerHandle};
 use world::{
     Address, Time, World,
-    internal::testing::{DEADLINE, sleep, test_world, virtual_time},
+    testing::{DEADLINE, sleep, test_world, virtual_time},
 };
 
 #[derive(Clone, PartialEq, prost::Message)]

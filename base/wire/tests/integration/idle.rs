@@ -14,7 +14,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use wire::{Acceptor, ClusterId, Identity, NodeId, Role, bulk};
 use world::{
     Address, Listener, Stream, World,
-    internal::testing::{sleep, test_world, virtual_time},
+    testing::{sleep, test_world, virtual_time},
 };
 
 const LIMIT: usize = 8;

@@ -8,12 +8,11 @@ use wire::{
     ClusterId, Error, Identity, NodeId, Role, ServerHandle,
     auth::{Denied, Grant, Principal},
     bulk::{self, Message},
-    internal::call_patiently,
     tls::{self, Mode, testing::TestCa},
 };
 use world::{
     World,
-    internal::testing::{Link, sleep, test_world, virtual_time},
+    testing::{Link, sleep, test_world, virtual_time},
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -65,8 +64,7 @@ impl Pair {
     /// Sends `request_kib`, and asks for a reply of `kind`, with a timeout of `seconds`.
     async fn call(&self, request_kib: usize, kind: u16, seconds: u32) -> Result<Message, Error> {
         let request = Message::new(kind, "", vec![7; request_kib << 10]);
-        call_patiently(&self.client, request, self.world.clock.now() + seconds * SECOND, false)
-            .await
+        self.client.call_patiently(request, self.world.clock.now() + seconds * SECOND, false).await
     }
 }
 

@@ -12,7 +12,7 @@ use wire::{
 };
 use world::{
     Address, Time, World,
-    internal::testing::{DEADLINE, test_world, virtual_time},
+    testing::{DEADLINE, test_world, virtual_time},
 };
 
 use crate::grpc::{self, Echo};

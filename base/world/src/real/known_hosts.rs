@@ -175,7 +175,7 @@ mod tests {
     use futures_util::FutureExt as _;
 
     use super::*;
-    use crate::internal::testing::DEADLINE;
+    use crate::testing::DEADLINE;
 
     /// Each look-up waits for the next answer that the test sends.
     fn scripted() -> (Arc<KnownHosts>, mpsc::Sender<Answer>) {

@@ -20,7 +20,6 @@ use memory::MemoryDisk;
 
 /// The kinds of calls that a [`FaultyDisk`] counts and can fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Operation {
     /// A file was opened. Unlike the others, this is reported after the call.
     Open,
@@ -50,7 +49,6 @@ pub enum Operation {
 
 /// One call on a [`FaultyDisk`] or on one of its files.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Call<'a> {
     /// The kind of call.
     pub operation: Operation,

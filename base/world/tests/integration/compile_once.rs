@@ -3,7 +3,7 @@
 use std::{future::pending, hint::black_box, rc::Rc};
 
 use futures_util::FutureExt as _;
-use world::internal::compile_once;
+use world::compile_once;
 
 struct Text(String);
 

@@ -4,7 +4,7 @@
 use std::{io::ErrorKind, sync::mpsc, time::Duration};
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use world::internal::testing::{DEADLINE, sleep, test_world, timeout, virtual_time};
+use world::testing::{DEADLINE, sleep, test_world, timeout, virtual_time};
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 

@@ -9,7 +9,7 @@ use std::{
     task::{Context, Poll, Wake, Waker},
 };
 
-use world::internal::testing::{DEADLINE, timeout};
+use world::testing::{DEADLINE, timeout};
 
 use super::*;
 

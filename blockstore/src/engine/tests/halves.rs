@@ -286,7 +286,7 @@ fn reserve_of_the_half_stands_for_that_of_the_disk() {
         host.disk.intercept(|_| Ok(()));
         for (total, free_mib, offered_mib) in [(1 << 40, 1000, 0), (1 << 50, 5000, 904)] {
             host.disk.set_space(world::disk::Space { total, free: free_mib << 20 });
-            assert_eq!(engine.offer(crate::internal::reserve_of(total)).free, offered_mib << 20);
+            assert_eq!(engine.offer(crate::reserve_of(total)).free, offered_mib << 20);
         }
     });
 }

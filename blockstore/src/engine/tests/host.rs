@@ -66,7 +66,7 @@ impl Host {
         Engine::with_options(
             &world,
             config,
-            &crate::internal::EngineOptions {
+            &crate::EngineOptions {
                 fast_half,
                 index_cache: None,
                 metadata: &[METADATA..METADATA + CHUNK, 1 << 50..1 << 51],

@@ -1,6 +1,6 @@
 //! Describes an operator's change for the cluster's history.
 
-use world::{Time, internal::notes::Topic};
+use world::{Time, notes::Topic};
 
 use crate::{
     ids::{ServerId, Volume},

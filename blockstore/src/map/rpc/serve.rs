@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use tonic::{Request, Response, Status};
-use world::{Time, World, internal::notes::note_change};
+use world::{Time, World, notes::note_change};
 
 use super::{
     access::{self, RecoveringNode},

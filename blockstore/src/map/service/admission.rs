@@ -10,7 +10,7 @@ use world::Time;
 
 use super::{MapServer, leases::Leases, local_map::View};
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     ids::ServerId,
     map::{
         Map,
@@ -174,7 +174,7 @@ fn distrust_old_copy(map: &Map, claim: &Claim, new: &mut Registration) {
     let registered_at = map.servers.get(&new.server).map_or(0, |it| it.registered_at);
     if new.past == RestartState::Clean
         && claim.recorded.is_some_and(|stamp| stamp.version < registered_at)
-        && !InternalBug::TrustOldCopy.is_enabled()
+        && !Bug::TrustOldCopy.is_enabled()
     {
         new.past = RestartState::Lost;
     }

@@ -4,7 +4,7 @@ use world::Time;
 
 use super::{MapServer, SETTINGS_VERSION, maintenance::check_can_leave};
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     ids::ServerId,
     map::{
         Map, Setting,
@@ -61,7 +61,7 @@ impl MapServer {
     pub(super) async fn keep_copies(&self, deadline: Time) -> Result<(), MapError> {
         if self.map.log.version() >= KEEP_COPIES_VERSION
             && !self.map.read(|map| map.keeps_copies)
-            && !InternalBug::DropOutdatedCopies.is_enabled()
+            && !Bug::DropOutdatedCopies.is_enabled()
         {
             self.propose(&Command::KeepCopies, deadline).await?;
         }

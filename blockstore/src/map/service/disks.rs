@@ -12,7 +12,7 @@ use world::Time;
 
 use super::{MapServer, journals::JournalSearches, local_map::View};
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     ids::ServerId,
     map::{Map, api::MapError},
     protocol::{
@@ -91,8 +91,8 @@ impl MapServer {
         if let Err(refusal @ MapError::Refused(_)) = newcomer {
             return Err(refusal);
         }
-        let is_automatic = policy == EmptyDiskPolicy::ReplaceIfSafe
-            || InternalBug::ReplaceWithoutConsent.is_enabled();
+        let is_automatic =
+            policy == EmptyDiskPolicy::ReplaceIfSafe || Bug::ReplaceWithoutConsent.is_enabled();
         if is_automatic {
             self.map.read(|map| map.check_expired(server))?;
         }

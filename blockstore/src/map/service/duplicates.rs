@@ -20,7 +20,7 @@ use super::{
     machines::Machines,
 };
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     ids::ServerId,
     map::{MachineReport, RefusedClone, ServerFailure, api::MapError, machine::Server},
     protocol::link::{Registration, RestartState},
@@ -125,7 +125,7 @@ impl Processes {
         old: &Server,
         new: &Registration,
     ) -> Result<bool, MapError> {
-        if !old.up || new.past == RestartState::Unbroken || InternalBug::AdmitClone.is_enabled() {
+        if !old.up || new.past == RestartState::Unbroken || Bug::AdmitClone.is_enabled() {
             return Ok(false);
         }
         let (id, now, lease) = (new.server, view.now, view.lease);

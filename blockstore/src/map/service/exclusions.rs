@@ -8,7 +8,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use world::Time;
-use world::internal::notes::{Topic, note};
+use world::notes::{Topic, note};
 
 use super::{
     MapServer,
@@ -18,7 +18,7 @@ use super::{
     peer_reports::{PeerReport, PeerReports, Symptom},
 };
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     ids::{Incarnation, ServerId},
     map::{
         MapError,
@@ -197,7 +197,7 @@ impl Exclusions {
             self.last.remove(&new.server);
         }
         let lasts = |cause| match cause {
-            _ if InternalBug::ReadmitStalledServer.is_enabled() => false,
+            _ if Bug::ReadmitStalledServer.is_enabled() => false,
             Cause::Reported(_) => self.peer_reports.is_reported(new.server, now),
             Cause::Filled => !has_room(new.space),
         };

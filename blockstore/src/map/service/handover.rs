@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use world::Time;
-use world::internal::notes::{Topic, note};
+use world::notes::{Topic, note};
 
 use super::{
     MapServer,

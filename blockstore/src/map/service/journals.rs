@@ -11,7 +11,7 @@ use world::{Time, World};
 
 use super::MapServer;
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     ids::{Incarnation, ServerId},
     map::{Map, api::MapError},
 };
@@ -68,7 +68,7 @@ impl JournalSearches {
         let incarnation = map.servers.get(&server).map(|row| row.incarnation);
         let key = (server, incarnation.filter(|incarnation| incarnation.0 > 0)?);
         let search = self.search.lock().clone();
-        let search = search.filter(|_| !InternalBug::RemoveJournalReplica.is_enabled())?;
+        let search = search.filter(|_| !Bug::RemoveJournalReplica.is_enabled())?;
         let results = Arc::clone(&self.results);
         let now = self.world.clock.now();
         let risk = {

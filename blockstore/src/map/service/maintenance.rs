@@ -7,7 +7,7 @@ use world::{Time, World};
 
 use super::{MapServer, leases::Leases, local_map::View, peer_reports::PeerReports};
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     ids::ServerId,
     map::{
         Map, MapError, Setting,
@@ -55,7 +55,7 @@ fn is_needed(
 ) -> bool {
     let majority = usize::from(map.replication).div_ceil(2);
     let works = |replica: &&Replica| {
-        !reports.is_stalled(replica.server, now) || InternalBug::HungCopyCounts.is_enabled()
+        !reports.is_stalled(replica.server, now) || Bug::HungCopyCounts.is_enabled()
     };
     index.rows(map, server).any(|row| row.chain.iter().filter(works).count() < majority)
 }

@@ -7,8 +7,8 @@ use std::{
     time::Duration,
 };
 
-use world::internal::notes::{Topic, note};
-use world::{Time, World, internal::background};
+use world::notes::{Topic, note};
+use world::{Time, World, background};
 
 use super::{
     MapServer,
@@ -16,7 +16,7 @@ use super::{
     local_map::View,
 };
 use crate::{
-    bug::{self, Bug, InternalBug},
+    bug::Bug,
     ids::{Incarnation, ServerId},
     map::{MapError, Setting, machine::Command},
 };
@@ -89,7 +89,7 @@ pub(super) fn due(
     let with_end = |id| {
         let Lease { until, contacted, .. } = *leases.of(view, id);
         let until = if contacted { until } else { until.max(since + lease * FIRST_CONTACT_LEASES) };
-        (id, if bug::is_enabled(Bug::CutTooEarly) { until - lease / 2 } else { until })
+        (id, if Bug::CutTooEarly.is_enabled() { until - lease / 2 } else { until })
     };
     let ends: Vec<_> = map.active_servers().into_iter().map(with_end).collect();
     let expired = leases.expire(view, &ends);
@@ -103,8 +103,8 @@ pub(super) fn due(
         let known = down.0.get(&(server, incarnation)).copied();
         let Absence { since: from, unplanned_since, blocking_since } =
             known.unwrap_or(Absence { since: now, unplanned_since: now, blocking_since: None });
-        let is_planned = map.settings.is_in_maintenance(server)
-            && !InternalBug::ReplaceInMaintenance.is_enabled();
+        let is_planned =
+            map.settings.is_in_maintenance(server) && !Bug::ReplaceInMaintenance.is_enabled();
         let unplanned_since = if is_planned { now } else { unplanned_since };
         let is_blocking = map.rows.iter().any(|row| row.can_skip(server, &map.servers));
         let blocking_since = is_blocking.then(|| blocking_since.unwrap_or(now));

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use world::Time;
 
-use crate::{bug::InternalBug, ids::ServerId};
+use crate::{bug::Bug, ids::ServerId};
 
 /// How long a report counts. A peer repeats its report every one to three seconds.
 const REPORT_LIFETIME: Duration = Duration::from_secs(8);
@@ -65,7 +65,7 @@ impl PeerReports {
                 series.has_outlasted_a_heartbeat(LONE_CONFIRM_TIME)
                     && symptom != Symptom::Slow
                     && self.reporters(reporter) < 2
-                    && !InternalBug::NeedTwoReporters.is_enabled()
+                    && !Bug::NeedTwoReporters.is_enabled()
             }
         };
         self.0.insert((suspect, reporter), (symptom, series));

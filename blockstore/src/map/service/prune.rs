@@ -5,7 +5,7 @@ use world::Time;
 
 use super::{MapError, MapServer};
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     disk::Fence,
     map::machine::{Command, Map},
     protocol::link::{FenceWatermark, Verdict},
@@ -41,8 +41,8 @@ impl MapServer {
     pub(super) async fn prune_fences(&self, deadline: Time) -> Result<(), MapError> {
         let Some((batch, watermark)) = self.ended_sessions() else { return Ok(()) };
         let now = self.world.clock.now();
-        let can_end_sessions = self.map.log.version() >= END_SESSIONS_VERSION
-            && !InternalBug::KeepEndedSessions.is_enabled();
+        let can_end_sessions =
+            self.map.log.version() >= END_SESSIONS_VERSION && !Bug::KeepEndedSessions.is_enabled();
         let is_time = can_end_sessions && now >= self.leader.lock().next_pruning;
         let is_due = self.map.read(|map| {
             map.fences.count_covered(&watermark) >= batch || (is_time && map.lags(&watermark))
@@ -63,7 +63,7 @@ impl MapServer {
     /// source of watermarks, and so declines.
     pub(super) fn judge_abandoned_journal(&self, session: Fence) -> Verdict {
         let has_ended = self.ended_sessions().is_some_and(|(_, ended)| ended.covers(session));
-        match has_ended || InternalBug::RemoveUnreplayedJournal.is_enabled() {
+        match has_ended || Bug::RemoveUnreplayedJournal.is_enabled() {
             true => Verdict::Accepted,
             false => Verdict::Declined,
         }

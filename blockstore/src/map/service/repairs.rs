@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use world::Time;
-use world::internal::notes::{Topic, note};
+use world::notes::{Topic, note};
 
 use crate::{ids::ServerId, map::Map};
 

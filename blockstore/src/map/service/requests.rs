@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use world::internal::notes::{Topic, note};
+use world::notes::{Topic, note};
 use world::{Address, Time};
 
 use super::{

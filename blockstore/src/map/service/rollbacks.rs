@@ -10,7 +10,7 @@ use world::{Time, World, watch};
 
 use super::{MapServer, leases::Leases, local_map::View};
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     ids::ServerId,
     map::{
         Map, MapError, RolledBackServer, Setting,
@@ -97,7 +97,7 @@ impl MapServer {
     ) -> Result<(), MapError> {
         let server = call.server();
         let is_rolled_back = || self.map.read(|map| map.is_rolled_back(server, claim));
-        if !is_rolled_back() || InternalBug::AdmitOldImage.is_enabled() {
+        if !is_rolled_back() || Bug::AdmitOldImage.is_enabled() {
             return Ok(());
         }
         // A deposed leader may not know that the rollback was accepted.

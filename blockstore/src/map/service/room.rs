@@ -9,7 +9,7 @@ use world::Time;
 
 use super::{MapServer, leases::Leases, local_map::View};
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     disk::Space,
     ids::{ChainVersion, Group, ServerId},
     map::{
@@ -113,7 +113,7 @@ impl<'a> Target<'a> {
         let map = self.view.map;
         let returns = map.keeps_copies && row.outdated.contains(&self.id) && map.is_short(row);
         if returns && (1..=SMALL_BACKLOG).contains(&self.backlog)
-            || InternalBug::BackfillTakesMargin.is_enabled()
+            || Bug::BackfillTakesMargin.is_enabled()
         {
             return None;
         }

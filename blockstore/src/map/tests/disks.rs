@@ -2,7 +2,7 @@
 
 use std::{path::Path, sync::Arc};
 
-use world::{Time, World, internal::testing::DEADLINE, testing::FakeClock};
+use world::{Time, World, testing::DEADLINE, testing::FakeClock};
 
 use super::{
     registration,

@@ -5,8 +5,8 @@ use std::{sync::Arc, time::Duration};
 use futures_util::FutureExt;
 use world::{
     Time, World,
-    internal::testing::{DEADLINE, test_world, virtual_time},
     testing::FakeClock,
+    testing::{DEADLINE, test_world, virtual_time},
 };
 
 use super::{registration, three};

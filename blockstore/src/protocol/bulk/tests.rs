@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 use wire::{ClusterId, NodeId, Role};
-use world::internal::testing::DEADLINE;
+use world::testing::DEADLINE;
 
 use super::*;
 use crate::{

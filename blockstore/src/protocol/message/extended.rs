@@ -19,7 +19,6 @@ pub(crate) const MAX_CHUNKS: usize = 1 << 16;
 
 /// A request to a block server.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum ExtendedRequest {
     /// Asks for digests of a part of a group. Reply: [`ExtendedReply::Digests`].
     Digests {
@@ -128,7 +127,6 @@ pub enum JournalOp {
 
 /// The reply to an [`ExtendedRequest`].
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum ExtendedReply {
     /// A reply that version 4 has too: success, a block list or a refusal.
     Basic(Reply),

@@ -16,11 +16,11 @@ use std::{io, path::PathBuf, sync::Arc};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
-use world::{File, OpenMode, World, internal::make_durable};
+use world::{File, OpenMode, World, make_durable};
 
 use super::table::{Record, Table};
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     pb,
     protocol::{
         bulk::extended_codec::{from_journal_record, journal_record},
@@ -123,7 +123,7 @@ impl Segments {
         let mut found = Vec::new();
         for path in paths.into_iter().filter(|it| crate::engine::foreign::is_server_file(it)) {
             let file = disk.open(&path, OpenMode::Write)?;
-            if !InternalBug::TrustCachedFrames.is_enabled() {
+            if !Bug::TrustCachedFrames.is_enabled() {
                 make_durable(&*file)?;
             }
             let bytes = disk.read(&path)?;

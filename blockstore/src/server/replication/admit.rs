@@ -5,7 +5,7 @@ use world::Time;
 
 use super::{Replication, prepare::Prepared};
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     chain::Admission,
     ids::{BlockId, BlockVersion, ChainVersion, Target, Volume},
     protocol::{
@@ -129,7 +129,7 @@ impl Replication {
             }
             let fenced = origin == Origin::Client
                 && self.fences.contains(ticket.writer.session)
-                && !bug::is_enabled(Bug::AdmitFenced);
+                && !Bug::AdmitFenced.is_enabled();
             let version = |block| {
                 current_version(&*self.context.store, &catalog, block).map_err(|error| {
                     lookup_error = Some(error);
@@ -178,7 +178,7 @@ fn current_version(
 /// Whether a mutation of `volume` would change an epoch that has ended.
 fn is_outdated(catalog: &Catalog, volume: Volume) -> bool {
     match volume.target() {
-        Target::Base if bug::is_enabled(Bug::WriteIntoSnapshot) => false,
+        Target::Base if Bug::WriteIntoSnapshot.is_enabled() => false,
         Target::Base | Target::Epoch(_) => {
             catalog.family(volume).is_some_and(|family| family.writer_of(volume.epoch()).is_none())
         }

@@ -12,7 +12,7 @@ use world::Time;
 
 use super::Replication;
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     disk::BLOCK,
     ids::{BlockId, ChainVersion, ServerId},
     protocol::{
@@ -90,7 +90,7 @@ impl Replication {
     ) -> Result<bool, Refusal> {
         let Some(write) = write_of(mutation) else { return Ok(false) };
         Ok(self.refusal_of_write(replica, write, deadline).await?.is_some()
-            && !InternalBug::OnlyHeadRefuses.is_enabled())
+            && !Bug::OnlyHeadRefuses.is_enabled())
     }
 
     /// Handles [`ServerRequest::HasRoom`].
@@ -123,7 +123,7 @@ impl Replication {
         write: &Write,
         deadline: Time,
     ) -> Result<Option<Refusal>, Refusal> {
-        let bytes = match InternalBug::ChargeWrittenBytes.is_enabled() {
+        let bytes = match Bug::ChargeWrittenBytes.is_enabled() {
             true => write.body.len() as u64,
             false => blocks_of(write).count() as u64 * BLOCK,
         };

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use world::{
     Time,
-    internal::testing::{sleep, test_world, virtual_time},
+    testing::{sleep, test_world, virtual_time},
 };
 
 use super::harness::{Cluster, SESSION, VOLUME, pattern};

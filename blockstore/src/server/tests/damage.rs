@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, fs, os::unix::fs::FileExt, path::Path};
 
-use world::internal::testing::{sleep, virtual_time};
+use world::testing::{sleep, virtual_time};
 
 use super::harness::{Cluster, VOLUME, pattern};
 use crate::{

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use world::{
     Time,
-    internal::testing::{DEADLINE, sleep, virtual_time},
+    testing::{DEADLINE, sleep, virtual_time},
 };
 
 use super::harness::{Cluster, SESSION, VOLUME, pattern};

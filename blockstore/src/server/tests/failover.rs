@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use futures_util::future::join_all;
 use world::{
     Time,
-    internal::testing::{eventually, virtual_time},
+    testing::{eventually, virtual_time},
 };
 
 use super::harness::{Cluster, SESSION, VOLUME, pattern};

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 use wire::{ClusterId, Identity, NodeId, Role};
 use world::{
     Address, World,
-    internal::testing::{DEADLINE, sleep, test_world},
+    testing::{DEADLINE, sleep, test_world},
 };
 
 use crate::{

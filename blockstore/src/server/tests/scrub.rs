@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use world::internal::testing::{sleep, test_world, virtual_time};
+use world::testing::{sleep, test_world, virtual_time};
 
 use super::harness::{Cluster, VOLUME, pattern};
 use crate::{

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use backup::internal::Losses;
-use backup_service::internal::LossyRestore;
+use backup::Losses;
+use backup_service::LossyRestore;
 use client::failure::{Failure, Kind, Outcome};
-use runtime::internal::snapshots::Target;
+use runtime::snapshots::Target;
 use serde_json::{Value, json};
 use world::World;
 

@@ -10,10 +10,7 @@ use backup::{Backup, Listing};
 use backup_service::{failure, mount};
 use client::failure::{Failure, Outcome};
 use mount_service::{mountpoint, options::MountOptions};
-use runtime::{
-    internal::{child, logs},
-    parent,
-};
+use runtime::{child, logs, parent};
 use world::World;
 
 use super::repository::{describe, list, newest, open, place, title};

@@ -2,12 +2,8 @@
 
 use std::time::Duration;
 
-use backup::{Backup, PruneRequest, Pruned, Repository, internal};
-use backup_service::{
-    failure,
-    internal::{Chore, Found},
-    until_signal,
-};
+use backup::{Backup, PruneRequest, Pruned, Repository};
+use backup_service::{Chore, Found, failure, until_signal};
 use client::failure::{Failure, Outcome};
 use runtime::signals::Shutdown;
 use serde_json::json;
@@ -76,11 +72,7 @@ async fn request(repository: &Repository, args: &Prune) -> Outcome<PruneRequest>
         let has_name = |backup: &Backup| backup.summary.volume.name == *name;
         if !listing.backups.iter().any(has_name)
             && listing.unreadable.is_empty()
-            && !internal::unfinished_backups(repository)
-                .await
-                .map_err(failure)?
-                .iter()
-                .any(has_name)
+            && !repository.unfinished_backups().await.map_err(failure)?.iter().any(has_name)
         {
             let message = format!("there is no backup of volume {name}: see `plumeria backup ls`");
             return Err(Failure::usage(message));

@@ -3,9 +3,9 @@
 use std::{path::Path, time::Duration};
 
 use backup::Repository;
-use backup_service::internal::{Chore, Found, Known, Recorder};
+use backup_service::{Chore, Found, Known, Recorder};
 use client::{config::Client, failure::Outcome};
-use runtime::internal::snapshots::Target;
+use runtime::snapshots::Target;
 use world::World;
 
 use super::repository::{open, place};

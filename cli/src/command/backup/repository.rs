@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use backup::{
-    Backup, Listing, Place, Repository, Summary,
-    internal::{self, Newest},
-};
+use backup::{Backup, Listing, Newest, Place, Repository, Summary};
 use backup_service::{cluster_of, failure};
 use client::{
     failure::{Failure, Outcome},
@@ -31,8 +28,7 @@ pub(super) async fn open(
     timeout: Duration,
 ) -> Outcome<Repository> {
     let place = place(request, timeout);
-    let [key, earlier] =
-        internal::read_key_candidates(world, &request.key_file).map_err(failure)?;
+    let [key, earlier] = backup::read_key_candidates(world, &request.key_file).map_err(failure)?;
     let opened = match Repository::open(world, &place, key).await {
         Err(backup::Error::WrongKey(_)) => Repository::open(world, &place, earlier).await,
         opened => opened,
@@ -53,7 +49,7 @@ pub(super) async fn list(repository: &Repository) -> Outcome<Listing> {
 pub(super) fn newest<'a>(listing: &'a Listing, name: Option<&str>) -> Outcome<Newest<'a>> {
     let name = name.or(listing.backups.last().map(|it| it.summary.volume.name.as_str()));
     let is_selected = |it: &&Backup| name == Some(&it.summary.volume.name);
-    internal::newest(&listing.backups.iter().filter(is_selected).collect::<Vec<_>>()).ok_or_else(
+    backup::newest(&listing.backups.iter().filter(is_selected).collect::<Vec<_>>()).ok_or_else(
         || {
             Failure::usage(match name {
                 Some(name) => {
@@ -82,7 +78,7 @@ pub(super) fn describe(Backup { id, summary, .. }: &Backup) -> Value {
 }
 
 pub(super) fn lineage(summary: &Summary) -> String {
-    format!("{:016x}", internal::ancestry(summary).point.lineage)
+    format!("{:016x}", summary.ancestry().point.lineage)
 }
 
 /// The backup in a sentence.

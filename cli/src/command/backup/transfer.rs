@@ -2,12 +2,8 @@
 
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
-use backup::{Backup, Created, Listing, Meter, Repository, internal};
-use backup_service::{
-    failure,
-    internal::{Chore, Recorder, losses_in},
-    restore::Restored,
-};
+use backup::{Backup, Created, Listing, Meter, Repository};
+use backup_service::{Chore, Recorder, failure, losses_in, restore::Restored};
 use blockstore::snapshot::MAIN_VOLUME;
 use client::{
     config::Client,
@@ -15,7 +11,7 @@ use client::{
     mount_table,
 };
 use monitor::format::time_span;
-use runtime::internal::snapshots::Target;
+use runtime::snapshots::Target;
 use server::{dev::embedded::Embedded, shell::quoted};
 use world::World;
 
@@ -248,7 +244,7 @@ async fn restore_and_record(
             let follows = restored.is_repeated && !request.overwrite;
             if follows || standby.is_some() || request.max_age.is_some() {
                 let record = async {
-                    let time = internal::ancestry(&backup.summary).point.time;
+                    let time = backup.summary.ancestry().point.time;
                     let target = open(&request.volume).await?;
                     Recorder::new(&target, &place).record_standby(id, time, request.max_age).await
                 };
@@ -274,7 +270,7 @@ fn select<'a>(listing: &'a Listing, request: &Restore) -> Outcome<&'a Backup> {
     let own = Some(&*request.volume).filter(|name| names.contains(name));
     let volume = request.source_volume.as_deref().or(own);
     // The damaged one may be the newest, and a standby must not silently go back in time.
-    if let Some(id) = internal::unreadable_that_may_be_newest(listing, volume) {
+    if let Some(id) = listing.unreadable_that_may_be_newest(volume) {
         return Err(Failure::new(
             Kind::Damage,
             format!(

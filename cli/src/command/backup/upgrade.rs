@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use backup::internal::{self, Upgraded};
+use backup::{self, Upgraded};
 use backup_service::{failure, until_signal};
 use client::failure::Outcome;
 use runtime::signals::Shutdown;
@@ -25,7 +25,7 @@ pub(super) async fn run(
     let session = repository.begin_prune(args.wait.wait).await.map_err(failure)?;
     let upgrade = async {
         let meter = meter(world, &args.rate, output);
-        internal::upgrade(&session, fs::internal::is_metadata_chunk, &meter).await.map_err(failure)
+        backup::upgrade(&session, fs::is_metadata_chunk, &meter).await.map_err(failure)
     };
     let upgraded = async { until_signal(&mut Shutdown::listen()?, upgrade).await }.await;
     session.close().await;

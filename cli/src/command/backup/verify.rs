@@ -3,10 +3,7 @@
 use std::time::Duration;
 
 use backup::{Backup, Checked, Repository, Verified};
-use backup_service::{
-    check, failure,
-    internal::{Chore, Found, Known, losses_in},
-};
+use backup_service::{Chore, Found, Known, check, failure, losses_in};
 use client::{failure::Outcome, format_time};
 use serde_json::{Value, json};
 use world::World;

@@ -5,7 +5,7 @@ use std::{path::Path, time::Duration};
 use client::failure::{Failure, Kind, Outcome};
 use serde_json::json;
 use server::{
-    internal::{FastHalf, half_bytes},
+    FastHalf, half_bytes,
     node::setup::disks::{Disk, Disks},
 };
 
@@ -26,7 +26,7 @@ impl Context<'_> {
         let before = disks.fast_half(&disk);
         disks.set_fast(&disk, fast).await?;
         let half = disks.fast_half(&disk);
-        let wanted = half.configured.as_deref().map(|it| blockstore::internal::half_in(it, server));
+        let wanted = half.configured.as_deref().map(|it| blockstore::half_in(it, server));
         let place = wanted.as_deref().unwrap_or(&disk.path);
         let shown = place.display();
         let (state, text) = if let Some(problem) = &half.problem {

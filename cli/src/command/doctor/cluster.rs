@@ -4,12 +4,12 @@ use std::{path::Path, time::Duration};
 
 use client::{config::Client, failure::Failure};
 use futures_util::future::join_all;
-use monitor::{Health, Process, Report, Server, Verdict, format, internal::Warning};
+use monitor::{Health, Process, Report, Server, Verdict, Warning, format};
 use runtime::reporting::{self, VERSION};
 use server::{
     admin::observer::{LEADER_TIMEOUT, Observer},
     doctor::check::Check,
-    internal::{mean_sync_seconds, read_events},
+    mean_sync_seconds, read_events,
 };
 use world::World;
 
@@ -71,7 +71,7 @@ pub(super) async fn examine(world: &World, name: &Path, timeout: Duration) -> Ex
         checks.push(clocks(&answers));
         checks.extend(slowest_disk(&answers).filter(|_| lacks("slow_disk")));
     }
-    let processes = server::internal::background_tasks(&observer, &observation).await;
+    let processes = server::background_tasks(&observer, &observation).await;
     checks.extend(tasks::checks(&processes, &observation.state.servers));
     let status = status::status_json(observer.client(), &observation);
     let mut evidence = vec![("status.json".to_owned(), format!("{status:#}"))];

@@ -2,10 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use monitor::{
-    Server,
-    internal::{Limitation, TaskState, Tasks},
-};
+use monitor::{Limitation, Server, TaskState, Tasks};
 use serde_json::{Value, json};
 use server::doctor::check::Check;
 

@@ -6,12 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use fs::{
-    internal::SharingPattern,
+    SharingPattern,
     layout::geometry::{self, InodeNo},
 };
 use lockservice::{Name, Namespace, SessionId, Span, message::LockRow};
 use monitor::{ClusterState, ContendedFile};
-use runtime::internal::writer_lock::LOCK_RAW_WRITER;
+use runtime::writer_lock::LOCK_RAW_WRITER;
 use server::admin::{observer, rows::SessionRow};
 
 /// The names that were current at one listing of the sessions.
@@ -78,10 +78,10 @@ impl Names {
             (geometry::LOCK_OPENS, Some(inode)) => {
                 format!("{} (as an open file)", path(inode))
             }
-            (fs::internal::LOCK_TURNS, Some(inode)) => {
+            (fs::LOCK_TURNS, Some(inode)) => {
                 format!("{} (as a lock file)", path(inode))
             }
-            (geometry::LOCK_INODES | geometry::LOCK_OPENS | fs::internal::LOCK_TURNS, None) => {
+            (geometry::LOCK_INODES | geometry::LOCK_OPENS | fs::LOCK_TURNS, None) => {
                 format!("(inodes of segment {segment})")
             }
             (geometry::LOCK_SPACE, _) => format!("(free space of segment {segment})"),

@@ -13,7 +13,7 @@ use client::{
     mount_table::{self, MountEntry},
 };
 use job::paths::to_path;
-use runtime::internal::shows_whole_volume;
+use runtime::shows_whole_volume;
 
 /// How long a mount gets to say which directory of the volume it shows.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(30);

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use client::{config::Client, failure::Outcome, format_time};
 use job::query::{self, Answer, Query};
-use mapreduce::{JobInfo, Log, internal::ListedJob};
+use mapreduce::{JobInfo, ListedJob, Log};
 use serde_json::{Value, json};
-use world::{World, internal::user_name};
+use world::{World, user_name};
 
 use crate::{
     args::Mr,

@@ -15,7 +15,7 @@ use job::{
 };
 use mapreduce::{
     FileToShip, JobRegistry, Options, STREAMING_USAGE, ShippedFile, Submission, Upload,
-    internal::streaming_options_with_scripts, pack_directory, upload_path,
+    pack_directory, streaming_options_with_scripts, upload_path,
 };
 use world::World;
 

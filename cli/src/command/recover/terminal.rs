@@ -54,7 +54,6 @@ impl Progress for Terminal {
             Step::AwaitingLeases(left) => {
                 format!("waiting {} for the leases of the old mounts to end", output::seconds(left))
             }
-            _ => return,
         });
     }
 

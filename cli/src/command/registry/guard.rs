@@ -7,7 +7,7 @@ use client::failure::{Kind, OrFail as _, Outcome};
 use runtime::signals::Shutdown;
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal, setpgid};
 use tokio::signal::unix::{SignalKind, signal};
-use world::internal::procfs;
+use world::procfs;
 
 use super::process_tree::{self, Tree};
 use crate::{args::LockGuard, output};

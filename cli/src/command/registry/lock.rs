@@ -7,7 +7,7 @@ use lockservice::{
     Clerk, Error, Locks as _,
     registry::{ChangeKind, Revision, Scope, Watch, recipes::Mutex},
 };
-use runtime::{internal::launch::own_command, signals::Shutdown};
+use runtime::{launch::own_command, signals::Shutdown};
 use rustix::process::{Signal, getpid};
 use tokio::signal::unix::{SignalKind, signal};
 use world::{Time, World};

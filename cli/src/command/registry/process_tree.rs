@@ -5,7 +5,7 @@
 
 use std::{io, process::Command};
 
-use runtime::internal::{descendants, launch};
+use runtime::{descendants, launch};
 use rustix::process::{Pid, Signal, WaitOptions, wait};
 use tokio::signal::unix::{self, SignalKind};
 

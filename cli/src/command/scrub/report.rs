@@ -13,7 +13,7 @@ use client::{
     failure::{Failure, Kind, Outcome},
 };
 use monitor::format;
-use runtime::{internal::reader, reporting, session};
+use runtime::{reader, reporting, session};
 use serde_json::{Value, json};
 use world::World;
 

@@ -3,12 +3,9 @@
 use std::cmp::Reverse;
 
 use client::{VolumeRef, format_time};
-use monitor::{
-    format,
-    internal::{Share, TreeUsage},
-};
+use monitor::{Share, TreeUsage, format};
 use serde_json::{Value, json};
-use world::internal::{group_name, user_name};
+use world::{group_name, user_name};
 
 use super::tally::{AGES, Sum, Tally};
 use crate::{

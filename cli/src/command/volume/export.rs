@@ -14,18 +14,13 @@ use client::{
     remote::Remote,
 };
 use lockservice::Locks as _;
-use nbd::{
-    Access, Device,
-    internal::{OtherWriter, fail_after_replacement, report_holes},
-};
+use nbd::{Access, Device, OtherWriter};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use runtime::{
-    internal::{
-        export::{lock_for_export, pause_for_snapshots},
-        writer_lock::WriterLock,
-    },
+    export::{lock_for_export, pause_for_snapshots},
     parent, session,
     signals::Shutdown,
+    writer_lock::WriterLock,
 };
 use rustix::{fs::Mode, process::umask};
 use world::{Address, Listener, World};
@@ -120,12 +115,12 @@ impl Exporter<'_> {
         };
         let device = Device::new(world, Arc::clone(&disk), (&volume.name, self.size), access);
         if lock.is_some() || view != volume.handle {
-            return Ok(report_holes(device, blocks, OtherWriter::Excluded));
+            return Ok(device.report_holes(blocks, OtherWriter::Excluded));
         }
         let watch = Watch::start(world, &services.map, disk, view).await;
         let watch = watch.or_fail(Kind::Unreachable, || "cannot read the volume".into())?;
-        let device = fail_after_replacement(device, Box::new(watch));
-        Ok(report_holes(device, blocks, OtherWriter::Possible))
+        let device = device.fail_after_replacement(Box::new(watch));
+        Ok(device.report_holes(blocks, OtherWriter::Possible))
     }
 
     /// Serves clients until a signal arrives or `lock` expires.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use client::{Connector, VolumeRef, config::Client, failure::Outcome};
-use runtime::{internal::snapshots::Target, session};
+use runtime::{session, snapshots::Target};
 use serde_json::json;
 use wire::rights::MAIN_VOLUME;
 use world::World;

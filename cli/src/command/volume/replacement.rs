@@ -3,13 +3,11 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use blockstore::{
-    Error, Fence, PAGE, VirtualDisk, ids::Volume, internal::last_revert, map::MapClient,
-};
+use blockstore::{Error, Fence, PAGE, VirtualDisk, ids::Volume, map::MapClient};
 use client::OutagePolicy;
 use fs::layout::geometry::RESTORE_RECORD;
 use futures_util::future::try_join;
-use nbd::internal::Content;
+use nbd::Content;
 use world::World;
 
 pub(super) struct Watch {
@@ -43,7 +41,7 @@ impl Watch {
         };
         let revert = async {
             let catalog = self.map.catalog(self.world.clock.now() + OutagePolicy::DEFAULT_TIMEOUT);
-            catalog.await.map(|it| last_revert(&it, self.volume)).map_err(|_| Error::Unreachable)
+            catalog.await.map(|it| it.last_revert(self.volume)).map_err(|_| Error::Unreachable)
         };
         try_join(record, revert).await
     }

@@ -13,7 +13,7 @@ use client::config::Client;
 use fs::{freeze::Freeze, layout::geometry::LOCK_BARRIER};
 use launcher::Process;
 use lockservice::{Locks as _, Mode, Span, clerk::NoopHolder};
-use runtime::internal::{snapshots::Target, writer_lock::WriterLock};
+use runtime::{snapshots::Target, writer_lock::WriterLock};
 use world::World;
 
 use super::{Connection, Export, cluster_with_disk, cluster_with_disk_of};

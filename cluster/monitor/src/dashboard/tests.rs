@@ -7,13 +7,12 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use world::{
     Address, World,
-    internal::testing::{test_world, virtual_time},
+    testing::{test_world, virtual_time},
 };
 
 use crate::{
     Access, ClientReport, ClusterState, Dashboard, HttpServer, Job, QuotaUsage, Report, Role,
-    Server, Session, SessionState, Source, Usage, Volume, VolumeUsage,
-    internal::{Share, TreeUsage},
+    Server, Session, SessionState, Share, Source, TreeUsage, Usage, Volume, VolumeUsage,
 };
 
 const HOSTILE: &str = "<script>\"'`&";

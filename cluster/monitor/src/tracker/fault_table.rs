@@ -4,9 +4,8 @@
 
 use super::*;
 use crate::{
-    ClusterState, Conditions, DiskFault, Finding, Lag, Machine, MissingDisk, PathFault, Role,
-    Server, Session, SessionState, Storage, Volume,
-    internal::{Assessment, Margin, Warning, receipts},
+    Assessment, ClusterState, Conditions, DiskFault, Finding, Lag, Machine, Margin, MissingDisk,
+    PathFault, Role, Server, Session, SessionState, Storage, Volume, Warning, receipts,
 };
 
 const MOUNT: &str = "client1:/mnt";

@@ -1,6 +1,6 @@
 //! Feeds looks and notes to a tracker.
 
-use world::internal::notes::{Note, Topic};
+use world::notes::{Note, Topic};
 
 use super::*;
 

@@ -3,10 +3,7 @@
 use std::time::Duration;
 
 use wire::pki::{self, Authority, CertificateInfo, SigningRequest};
-use world::{
-    Time, Wall,
-    internal::{Backoff, background},
-};
+use world::{Backoff, Time, Wall, background};
 
 use super::{Agent, MAX_INTERVAL, MIN_INTERVAL};
 use crate::{
@@ -44,7 +41,7 @@ impl Agent {
     ///
     /// # Errors
     /// If the directory is not writable, or the cluster refuses or does not answer by `deadline`.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn renew(&self, force: bool, deadline: Time) -> Result<CertificateInfo, Error> {
         self.check_not_revoked()?;
         let _lock = self.lock(deadline).await?;

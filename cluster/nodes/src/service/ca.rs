@@ -11,7 +11,7 @@ use wire::{
     auth::{Denied, GrantKind, Principal},
     pki::{self, Authority, CertificateInfo},
 };
-use world::{Time, internal::background};
+use world::{Time, background};
 
 use super::Enrollment;
 use crate::{

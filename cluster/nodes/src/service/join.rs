@@ -12,7 +12,7 @@ use wire::{
     pki::{self, CLOCK_SKEW, CertificateInfo, SigningRequest},
 };
 use world::Address;
-use world::internal::notes::{Topic, note_change};
+use world::notes::{Topic, note_change};
 
 use super::{Enrollment, revoked_error};
 use crate::{

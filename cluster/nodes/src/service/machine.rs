@@ -5,7 +5,7 @@ use wire::{
     auth::{Grant, Principal},
     pki::{CertificateInfo, SigningRequest, requested_lifetime},
 };
-use world::internal::notes::{Topic, note_change};
+use world::notes::{Topic, note_change};
 
 use super::Enrollment;
 use crate::{

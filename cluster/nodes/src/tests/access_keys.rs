@@ -4,7 +4,7 @@ use wire::{
     auth::GrantKind,
     tls::{Credentials, Mode},
 };
-use world::internal::testing::{DEADLINE, test_world, virtual_time};
+use world::testing::{DEADLINE, test_world, virtual_time};
 
 use super::{CLUSTER, Fixture, assert_refused};
 use crate::{AccessKey, EnrollmentClient, TlsDir, Token, TokenRecord};

@@ -1,6 +1,6 @@
 //! Tests of the replacement of the CA, and of certificates from the future.
 
-use world::internal::testing::{DEADLINE, virtual_time};
+use world::testing::{DEADLINE, virtual_time};
 
 use super::*;
 use crate::{

@@ -7,7 +7,7 @@ use super::{Error, read_attribute};
 
 /// As [`super::sync`], but a loss stays unreported, unless the daemon is from before release 0.4.
 pub fn write_back(mountpoint: &Path, timeout: Duration) -> Result<(), Error> {
-    match read_attribute(mountpoint, fs::internal::WRITE_BACK, timeout) {
+    match read_attribute(mountpoint, fs::control::WRITE_BACK, timeout) {
         Err(Error::Unsupported) => read_attribute(mountpoint, fs::control::SYNC, timeout).map(drop),
         result => result.map(drop),
     }
@@ -17,6 +17,6 @@ pub fn write_back(mountpoint: &Path, timeout: Duration) -> Result<(), Error> {
 pub fn acknowledge(mountpoint: &Path, error: Error, timeout: Duration) {
     if error == Error::Failed {
         // If this fails, the loss is reported once more.
-        let _ = read_attribute(mountpoint, fs::internal::ACKNOWLEDGE_LOSS, timeout);
+        let _ = read_attribute(mountpoint, fs::control::ACKNOWLEDGE_LOSS, timeout);
     }
 }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use rustix::process::{Signal, getpid, set_child_subreaper};
-use world::internal::procfs::{self, Task};
+use world::procfs::{self, Task};
 
 use super::launch;
 

@@ -16,7 +16,7 @@ use crate::{
 };
 
 use rustix::process::{Pid, Signal, kill_process};
-use world::internal::procfs::{self, Task};
+use world::procfs::{self, Task};
 
 /// A log file in `dir` that no running process uses: `NAME.log`, or else `NAME-2.log` and so on.
 /// Names under which a user's file would be overwritten are skipped.

@@ -72,6 +72,7 @@ impl Successor {
         Ok(Self { pid, pidfd, progress, is_detached: false })
     }
 
+    /// The process ID.
     pub const fn id(&self) -> u32 {
         self.pid
     }
@@ -101,6 +102,7 @@ impl Successor {
         }
     }
 
+    /// Sends `signal` to the process.
     pub fn signal(&self, signal: Signal) {
         match &self.pidfd {
             Some(pidfd) => _ = pidfd_send_signal(pidfd, signal),

@@ -3,7 +3,7 @@
 use std::{ffi::OsString, path::PathBuf, process::ExitStatus, time::Duration};
 
 use client::failure::{Failure, Kind, Outcome};
-use world::{Time, World, internal::Backoff};
+use world::{Backoff, Time, World};
 
 use super::child::{self, Lifetime, Process, Progress};
 use crate::parent;
@@ -23,13 +23,17 @@ const RECOVERED_AFTER: Duration = Duration::from_secs(3);
 pub enum Tier {
     /// Mounts and workers stop first, so that they can still write back.
     Client,
+    /// Block servers.
     Block,
+    /// Coordinators stop last.
     Coordinator,
 }
 
 /// What follows the end of a service's process.
 pub enum Restart {
+    /// The service ends with its process.
     Never,
+    /// A new process starts at once.
     Immediately,
     /// After a growing pause, unless the process has refused this configuration file.
     WithBackoff(PathBuf),
@@ -39,11 +43,13 @@ pub enum Restart {
 pub struct Spec {
     /// The subject of log messages, such as `block 101`.
     pub name: String,
+    /// When it is stopped.
     pub tier: Tier,
     /// The command line, starting with the subcommand.
     pub arguments: Vec<OsString>,
     /// Without a log, the process shares this one's standard error.
     pub log: Option<PathBuf>,
+    /// What follows the end of its process.
     pub restart: Restart,
     /// If set, a process that is not ready after this time is killed.
     pub start_timeout: Option<Duration>,
@@ -51,7 +57,9 @@ pub struct Spec {
 
 /// A supervised service. Its owner recognizes it by `id`.
 pub struct Service<Id> {
+    /// The owner's name for it.
     pub id: Id,
+    /// How it is run.
     pub spec: Spec,
     backoff: Backoff,
     /// The failures since the process last ran for [`STABLE_AFTER`], and the reason of the last.
@@ -92,14 +100,17 @@ impl<Id> Service<Id> {
         }
     }
 
+    /// Whether its process has reported that it is ready.
     pub fn is_ready(&self) -> bool {
         self.progress() == Some(Progress::Ready)
     }
 
+    /// Whether its process waits for a missing disk.
     pub fn waits_for_disk(&self) -> bool {
         matches!(self.progress(), Some(Progress::Waiting(_)))
     }
 
+    /// Whether it has ended for good.
     pub const fn has_ended(&self) -> bool {
         matches!(self.state, State::Ended)
     }

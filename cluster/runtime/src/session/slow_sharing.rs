@@ -2,10 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use fs::{
-    InodeNo,
-    internal::{MovingLock, SharingPattern},
-};
+use fs::{InodeNo, MovingLock, SharingPattern};
 use world::Time;
 
 /// The key of the [`Patterns`] in the stats of a lease renewal.

@@ -131,10 +131,7 @@ impl VirtualDisk for PausingDisk {
         None
     }
 
-    fn flow(
-        &self,
-        direction: blockstore::internal::Direction,
-    ) -> Option<blockstore::internal::Flow> {
+    fn flow(&self, direction: blockstore::Direction) -> Option<blockstore::Flow> {
         self.disk.flow(direction)
     }
 

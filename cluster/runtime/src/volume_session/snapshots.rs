@@ -14,7 +14,6 @@ use super::writer_lock::{Claim, WriterLock};
 use crate::{session, signals};
 
 /// A volume that a command works on.
-#[non_exhaustive]
 pub struct Target<'a> {
     /// The environment.
     pub world: &'a World,
@@ -98,7 +97,6 @@ impl<'a> Target<'a> {
     }
 
     /// Runs `work`. For a raw volume, holds the locks of `claim` meanwhile.
-    #[doc(hidden)]
     pub async fn with_claim<T>(
         &self,
         claim: Claim,

@@ -28,7 +28,7 @@ use client::{
     remote::Remote,
 };
 use lockservice::{
-    Clerk, Holder, Locks as _, Mode, Name, Pin, Purpose, SessionId, Span, internal::Reports,
+    Clerk, Holder, Locks as _, Mode, Name, Pin, Purpose, Reports, SessionId, Span,
     message::SessionRow,
 };
 use tokio::sync::Notify;
@@ -45,7 +45,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What a session wants of a raw volume.
 #[derive(Clone, Copy, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Claim {
     /// To write, and to pause for snapshots.
     Export,
@@ -76,7 +75,6 @@ impl Claim {
 }
 
 /// A session that holds the writer lock of a volume.
-#[non_exhaustive]
 pub struct WriterLock {
     /// The session, whose ID is the writer's fence.
     pub clerk: Arc<Clerk>,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use client::failure::{Failure, Outcome};
-use nodes::internal::EventRecord;
+use nodes::EventRecord;
 use wire::auth::GrantKind;
 
 use super::observer::Observer;
@@ -37,7 +37,7 @@ pub async fn acknowledge(
         })
     };
     let (new, summaries) =
-        monitor::internal::receipts(&seen.state, &seen.conditions, subject).map_err(unknown)?;
+        monitor::receipts(&seen.state, &seen.conditions, subject).map_err(unknown)?;
     let add = |old: Option<Vec<String>>| {
         let older = old.into_iter().flatten().filter(|it| !new.contains(it));
         let mut bytes = 0;

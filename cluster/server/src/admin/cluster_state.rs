@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use blockstore::{
-    internal::Room,
+    Room,
     map::{MapView, ServerInfo, ServerState},
     protocol::link::{Chain, ReplicaState},
 };
@@ -19,7 +19,6 @@ use super::{
 use crate::admin;
 
 /// The servers and sessions of a cluster at one moment.
-#[non_exhaustive]
 pub struct ClusterState {
     /// For each member of the Raft groups, whether it is up and may vote in all of them.
     pub coordinators: BTreeMap<u64, bool>,
@@ -31,7 +30,7 @@ pub struct ClusterState {
 
 impl ClusterState {
     /// Queries the cluster.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn read(world: &World, client: &Client, timeout: Duration) -> Outcome<Self> {
         let (servers, view, sessions) = tokio::try_join!(
             admin::servers(world, client, timeout),

@@ -1,7 +1,7 @@
 //! The registry's record of the quotas that are nearly used up. Reading all quotas takes too long
 //! for each observation, so the leader does it in the background.
 
-use monitor::{QuotaUsage, internal::Warning};
+use monitor::{QuotaUsage, Warning};
 use serde::{Deserialize, Serialize};
 
 const FILLING_PERCENT: u64 = 90;

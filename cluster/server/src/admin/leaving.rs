@@ -8,7 +8,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use blockstore::{ids::ServerId, internal::Room};
+use blockstore::{Room, ids::ServerId};
 
 /// How servers leave.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use monitor::internal::Warning;
+use monitor::Warning;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -38,18 +38,14 @@ use client::{
 };
 use futures_util::future::join_all;
 use job::workers::{self, KnownWorker};
-use lockservice::internal::{ReportCache, Reports};
+use lockservice::{ReportCache, Reports};
 use mapreduce::Peers;
 use metrics::catalog::COORDINATOR_DISK_MISSING;
 use monitor::{
-    ClusterState, Conditions, Health, Job, Peer, Report, Role, Server, Session, Source, Usage,
-    internal::{Assessment, Event, Submission, Tracker},
-    quota_rpc, rpc,
+    Assessment, ClusterState, Conditions, Event, Health, Job, Peer, Report, Role, Server, Session,
+    Source, Submission, Tracker, Usage, quota_rpc, rpc,
 };
-use nodes::{
-    CaProgress, Catalog, NodeRecord,
-    internal::{EventRecord, EventRing},
-};
+use nodes::{CaProgress, Catalog, EventRecord, EventRing, NodeRecord};
 use parking_lot::Mutex;
 use runtime::membership::{self, Registration};
 use world::{Time, World};
@@ -80,7 +76,6 @@ const DOWN_SERVER_TIMEOUT: Duration = Duration::from_millis(500);
 type Machines = (Vec<NodeRecord>, Vec<NodeRecord>);
 
 /// What only a majority of the coordinators can tell.
-#[non_exhaustive]
 pub struct Contents {
     /// The block servers.
     pub servers: Vec<ServerRow>,
@@ -113,7 +108,6 @@ pub struct Contents {
 }
 
 /// A cluster at one moment.
-#[non_exhaustive]
 pub struct Observation {
     /// The model of the `monitor` crate.
     pub state: ClusterState,
@@ -132,8 +126,7 @@ impl Observation {
         Health::with_conditions(&self.state, &self.conditions)
     }
 
-    /// No part of the API. The verdict with the margin and the warnings.
-    #[doc(hidden)]
+    /// The verdict with the margin and the warnings.
     pub fn assessment(&self) -> Assessment {
         Assessment::of(&self.state, &self.conditions)
     }
@@ -151,7 +144,6 @@ impl Observation {
 }
 
 /// Observes one cluster, and keeps its connections between observations.
-#[non_exhaustive]
 pub struct Observer {
     world: World,
     client: Client,
@@ -198,8 +190,7 @@ impl Observer {
         Self { reports: Some(Reports::Omitted), ..self }
     }
 
-    /// No part of the API. The cluster's history, read with this `timeout` for each request.
-    #[doc(hidden)]
+    /// The cluster's history, read with this `timeout` for each request.
     pub fn event_ring(&self, timeout: Duration) -> EventRing {
         EventRing(Catalog::new(&self.world, self.handles().1.services.locks.clone(), timeout))
     }
@@ -231,7 +222,7 @@ impl Observer {
     }
 
     /// Waits up to `timeout` for a leader. Without one, asks the servers themselves.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn observe(&self, timeout: Duration) -> Observation {
         let (remote, started) = (&self.handles().0, self.world.clock.now());
         let (contents, mut survey) =
@@ -435,7 +426,7 @@ impl Observer {
         for (Server { role, node, .. }, reply) in down().zip(join_all(asked).await) {
             conditions.unanswered.extend((!matches!(reply, Ok(Ok(_)))).then_some((*role, *node)));
             match reply {
-                Ok(Err(error)) if wire::internal::may_be_clock(&error) => {
+                Ok(Err(error)) if wire::may_be_clock(&error) => {
                     conditions.clock_refusals.insert((*role, *node), error);
                 }
                 Ok(Ok(Some(Report { metrics, not_ready: Some(reason), .. })))

@@ -96,7 +96,6 @@ impl Coordinators for Sockets {
 }
 
 /// Sends administrative requests to the coordinators of one cluster, within one deadline.
-#[non_exhaustive]
 pub struct RaftAdmin<'a> {
     world: &'a World,
     coordinators: Box<dyn Coordinators>,
@@ -123,7 +122,7 @@ impl<'a> RaftAdmin<'a> {
     }
 
     /// The cluster's groups. Waits until a coordinator replies.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn groups(&self) -> Vec<Group> {
         while self.world.clock.now() < self.deadline {
             if let Some(shards) = self.survey().await.lock_shards() {
@@ -135,7 +134,7 @@ impl<'a> RaftAdmin<'a> {
     }
 
     /// Makes `node` a member of `group`.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn add(&self, group: &Group, node: NodeId, address: &Address) -> Outcome {
         if address.is_wildcard() {
             return Err(Failure::usage(format!(
@@ -157,7 +156,7 @@ impl<'a> RaftAdmin<'a> {
     }
 
     /// Removes `node`. A leader hands over first, which saves the group an election timeout.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn remove(&self, group: &Group, node: NodeId) -> Outcome {
         let now = self.world.clock.now();
         let limit = now + HANDOVER_TIMEOUT.min(self.deadline.since(now) / 2);
@@ -181,7 +180,7 @@ impl<'a> RaftAdmin<'a> {
     }
 
     /// Moves the leadership of `group` off the `leaving` coordinators, if another one can take it.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn hand_over(&self, group: &Group, leaving: &[NodeId]) -> Outcome {
         self.move_leader(group, leaving, self.deadline).await
     }
@@ -225,7 +224,7 @@ impl<'a> RaftAdmin<'a> {
     }
 
     /// Makes `node` the leader of `group`.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn transfer(&self, group: &Group, node: NodeId) -> Outcome {
         let request = |_: &Survey, leader: &Status| {
             if !leader.voters.contains(&node) {

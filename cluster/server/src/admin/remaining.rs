@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use blockstore::{ids::ServerId, internal::RoomOfServer, protocol::identity::MapStatus};
+use blockstore::{RoomOfServer, ids::ServerId, protocol::identity::MapStatus};
 use client::{
     config::Client,
     failure::{Failure, Kind, Outcome},
@@ -77,7 +77,7 @@ pub(crate) async fn check_without_node(
     check_without(world, client, (&leaving, departure), timeout).await
 }
 
-#[world::internal::compile_once]
+#[world::compile_once]
 async fn check_without(
     world: &World,
     client: &Client,

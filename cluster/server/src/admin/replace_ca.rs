@@ -30,7 +30,7 @@ pub async fn start(
         ));
     }
     let current = super::current_client(world, client, timeout).await?;
-    client::internal::wait_for_version(world, &current, VERSION, "replace the CA", timeout).await?;
+    client::wait_for_version(world, &current, VERSION, "replace the CA", timeout).await?;
     let (catalog, cluster) = (super::catalog(world, client, timeout)?, ClusterId(client.cluster));
     let new = match new {
         Some(new) => new,

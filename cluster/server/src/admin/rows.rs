@@ -5,16 +5,12 @@ use std::time::Duration;
 
 use blockstore::map::{ServerInfo, ServerState};
 use lockservice::{Name, SessionVolume, message::Kind};
-use monitor::{ClientReport, SessionState, internal::Tasks};
-use runtime::{
-    internal::{PATTERNS_KEY, Patterns},
-    session::client_report::MONITOR_KEY,
-};
+use monitor::{ClientReport, SessionState, Tasks};
+use runtime::{PATTERNS_KEY, Patterns, session::client_report::MONITOR_KEY};
 use serde_json::{Value, json};
 use wire::rights::MAIN_VOLUME;
 
 /// A coordinator's replica of one group.
-#[non_exhaustive]
 pub struct CoordinatorRow {
     /// The coordinator's node ID.
     pub node: u64,
@@ -85,7 +81,6 @@ impl CoordinatorRow {
 }
 
 /// A block server.
-#[non_exhaustive]
 pub struct ServerRow(pub ServerInfo);
 
 impl ServerRow {
@@ -135,7 +130,6 @@ impl ServerRow {
 }
 
 /// A session of the lock service: a mount, a worker or a tool.
-#[non_exhaustive]
 pub struct SessionRow {
     /// The session ID.
     pub session: u64,

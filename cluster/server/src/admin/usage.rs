@@ -10,7 +10,7 @@ use blockstore::{
 };
 use client::VolumeRef;
 use futures_util::future::join_all;
-use monitor::{Usage, internal::TreeUsage, quota_rpc};
+use monitor::{TreeUsage, Usage, quota_rpc};
 use wire::Identity;
 use world::{Address, World};
 
@@ -101,7 +101,7 @@ pub(super) async fn trees(
     catalog: &Catalog,
     now: i64,
 ) -> Vec<(TreeUsage, u64)> {
-    let stored = nodes::internal::usage_reports(records).await.unwrap_or_default();
+    let stored = nodes::usage_reports(records).await.unwrap_or_default();
     let current = |(name, report): (String, serde_json::Value)| {
         let tree: TreeUsage = serde_json::from_value(report).ok()?;
         let age = now.saturating_sub(tree.measured).max(0).unsigned_abs();

@@ -30,7 +30,6 @@ const SOCKET_PATH_MAX: usize = 100;
 /// The contents of `DIR/plumeria.toml`. Only `replicas` can change after the directory is created.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct Layout {
     /// The layout version.
     pub format: u32,
@@ -60,7 +59,6 @@ const fn is_one(shards: &u32) -> bool {
 
 /// What the caller asks of a data directory. A setting that is `None` keeps its stored or default value.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Options {
     /// The directory.
     pub dir: PathBuf,
@@ -77,7 +75,6 @@ pub struct Options {
 }
 
 /// A data directory, locked by this process until it is dropped.
-#[non_exhaustive]
 pub struct DataDir {
     /// The canonical path.
     pub root: PathBuf,
@@ -116,7 +113,7 @@ impl DataDir {
         // The files below `run` need space before any server starts. A server reports its own failure.
         for server in servers(&root) {
             let dir = root.join(format!("block-{server}"));
-            let _ = blockstore::internal::release_ballast_if_full(&*world.disk, &dir);
+            let _ = blockstore::release_ballast_if_full(&*world.disk, &dir);
         }
         let file = root.join("plumeria.toml");
         let is_new = !file.is_file();

@@ -26,7 +26,6 @@ use crate::role::{block::BlockServer, coordinator::Coordinator, disk, rollback};
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The coordinators and block servers of this process.
-#[non_exhaustive]
 pub struct Embedded {
     coordinators: Vec<Coordinator>,
     blocks: Vec<BlockServer>,
@@ -35,7 +34,7 @@ pub struct Embedded {
 
 impl Embedded {
     /// Starts the servers. May return before a leader is elected.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub(crate) async fn start(world: &World, dir: &DataDir) -> Outcome<Self> {
         let client = dir.client();
         let me = client.identity(NodeId(1), Role::Mount);
@@ -139,7 +138,7 @@ impl Embedded {
 
     /// Shuts the servers down cleanly. Block servers stop first, because they notify the volume
     /// map.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub(crate) async fn stop(self) -> Outcome {
         let mut outcome = Ok(());
         for block in self.blocks {

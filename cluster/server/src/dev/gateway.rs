@@ -25,7 +25,6 @@ const KEY_NAME: &str = "plumeria dev";
 
 /// What an S3 client needs to use the gateway.
 #[derive(Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct S3Login {
     /// The gateway's URL.
     pub endpoint: String,

@@ -8,7 +8,7 @@ use std::{
 };
 
 use client::{config, failure::Outcome};
-use runtime::internal::supervisor::{self, Restart, Service, Spec, Tier};
+use runtime::supervisor::{self, Restart, Service, Spec, Tier};
 use serde::Serialize;
 use world::World;
 
@@ -26,7 +26,7 @@ pub(super) struct Processes<'a> {
 
 impl<'a> Processes<'a> {
     /// Starts all roles and waits until they are ready. After a failure, none is running.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub(super) async fn start(
         world: &'a World,
         dir: &'a DataDir,

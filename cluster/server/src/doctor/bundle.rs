@@ -16,9 +16,9 @@ use client::{
     config::{self, Client},
     failure::{Kind, OrFail as _, Outcome},
 };
-use runtime::{internal::logs, reporting::VERSION};
+use runtime::{logs, reporting::VERSION};
 use serde::{Serialize, de::DeserializeOwned};
-use world::internal::procfs;
+use world::procfs;
 use zip::{ZipWriter, write::SimpleFileOptions};
 
 /// How much of the end of each log is included.

@@ -5,7 +5,6 @@ use serde::Serialize;
 /// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum Level {
     /// Nothing is wrong.
     Ok,
@@ -17,7 +16,6 @@ pub enum Level {
 
 /// A finding, and its remedy.
 #[derive(Debug, Serialize)]
-#[non_exhaustive]
 pub struct Check {
     /// What was checked.
     pub name: &'static str,

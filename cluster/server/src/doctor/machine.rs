@@ -47,7 +47,7 @@ fn open_files() -> Check {
 }
 
 fn memory() -> Option<Check> {
-    let bytes = world::internal::procfs::available_memory()?;
+    let bytes = world::procfs::available_memory()?;
     let check = Check::ok("memory", format!("{} available", monitor::format::bytes(bytes)));
     Some(check.warning_if(bytes < MIN_MEMORY_BYTES, "lower `mib` in the [cache] table of mounts"))
 }

@@ -1,7 +1,7 @@
 //! The text of a notification.
 
 use client::format_time;
-use monitor::internal::Event;
+use monitor::Event;
 use serde_json::{Value, json};
 
 /// More events would not fit into an environment variable.

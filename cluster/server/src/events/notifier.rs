@@ -9,15 +9,9 @@ use std::{
 };
 
 use client::{config::Client, failure::Outcome};
-use monitor::{
-    Problem,
-    internal::{Ending, Event, Fault},
-};
-use nodes::internal::EventRing;
-use world::{
-    Time, World,
-    internal::{Backoff, background::Owned},
-};
+use monitor::{Ending, Event, Fault, Problem};
+use nodes::EventRing;
+use world::{Backoff, Time, World, background::Owned};
 
 use super::{
     hook::Hook,

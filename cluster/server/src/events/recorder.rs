@@ -8,15 +8,9 @@ use std::{
 };
 
 use futures_util::{FutureExt as _, future::BoxFuture};
-use monitor::internal::{Event, Look, Sightings, Tracker};
-use nodes::{
-    Error,
-    internal::{EventRecord, EventRing, EventWriter},
-};
-use world::{
-    Time, World,
-    internal::{Backoff, background, notes::Inbox},
-};
+use monitor::{Event, Look, Sightings, Tracker};
+use nodes::{Error, EventRecord, EventRing, EventWriter};
+use world::{Backoff, Time, World, background, notes::Inbox};
 
 use super::read_events;
 
@@ -65,7 +59,7 @@ impl Recorder {
     }
 
     /// Records until `stop` ends.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn run(mut self, observe: Observe, stop: BoxFuture<'static, ()>) {
         let (world, stop) = (self.world.clone(), stop.shared());
         let mut give_up = pin!(stop.clone().then(|()| world.clock.sleep(STOP_TIMEOUT)));

@@ -5,11 +5,8 @@
 
 use std::time::Duration;
 
-use monitor::internal::Event;
-use nodes::{
-    Error,
-    internal::{EventRecord, EventRing},
-};
+use monitor::Event;
+use nodes::{Error, EventRecord, EventRing};
 use world::{Time, World};
 
 use super::{hook, read_events};

@@ -59,7 +59,7 @@ impl Settings {
     }
 
     pub(super) fn parse(bytes: impl AsRef<[u8]>) -> Result<Self, String> {
-        let text = &client::internal::plain_toml(bytes.as_ref())?;
+        let text = &client::plain_toml(bytes.as_ref())?;
         let stored: Stored = toml::from_str(text).map_err(|error| {
             let before = text.get(..error.span().map_or(0, |span| span.start)).unwrap_or_default();
             format!(

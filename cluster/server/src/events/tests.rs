@@ -4,19 +4,14 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::{FutureExt as _, future::pending};
 use lockservice::testing::LocalLocks;
-use monitor::internal::{Announcement, Event, Fault, Look};
-use nodes::{
-    Catalog,
-    internal::{EventRecord, EventRing},
-};
+use monitor::{Announcement, Event, Fault, Look};
+use nodes::{Catalog, EventRecord, EventRing};
 use parking_lot::Mutex;
 use serde_json::Value;
 use world::{
     World,
-    internal::{
-        background::Owned,
-        notes::{Inbox, Topic},
-    },
+    background::Owned,
+    notes::{Inbox, Topic},
     testing::simulate,
 };
 

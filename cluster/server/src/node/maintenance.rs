@@ -29,7 +29,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The node that a command acts on.
-#[non_exhaustive]
 pub struct Target<'a> {
     world: &'a World,
     client: Client,

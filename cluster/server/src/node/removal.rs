@@ -20,7 +20,6 @@ use crate::{
 };
 
 /// The node that a command acts on.
-#[non_exhaustive]
 pub struct Target<'a> {
     world: &'a World,
     client: Client,

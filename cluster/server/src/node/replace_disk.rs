@@ -100,7 +100,7 @@ pub async fn coordinator(
     node.store(file, &table)?;
     // The consent is on the new disk, so that it does not apply to a later start without that disk.
     super::ownership::give_empty_disk(node, dir)?;
-    let files = world::internal::keeping_owners(world).with_private_files().disk;
+    let files = world.keeping_owners().with_private_files().disk;
     let created = files.create_dir_all(&dir.join(disk::COORDINATOR_STATE));
     let synced = created.and_then(|()| files.sync_dir(dir));
     synced.or_fail(Kind::Failed, || format!("cannot write to {}", dir.display()))?;

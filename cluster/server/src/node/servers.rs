@@ -22,18 +22,15 @@ use client::{
 };
 use nodes::{Agent, EnrollmentClient, Machine, NodeDir, NodeSettings};
 use runtime::{
-    internal::supervisor::{self, Restart, Service, Spec, Tier},
     parent,
     signals::Shutdown,
+    supervisor::{self, Restart, Service, Spec, Tier},
 };
 use wire::{
     ClusterId, NodeId,
     auth::{Grant, GrantKind},
 };
-use world::{
-    Time, World,
-    internal::{Backoff, background::Owned},
-};
+use world::{Backoff, Time, World, background::Owned};
 
 use super::{
     setup::{disks::settings_of, fast},

@@ -47,7 +47,6 @@ const DEFAULT_REPLICAS: u8 = 3;
 
 /// The settings of a new cluster. One that is `None` has its default.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Init {
     /// The node directory.
     pub dir: PathBuf,
@@ -90,7 +89,6 @@ impl Init {
 }
 
 /// A complete node directory.
-#[non_exhaustive]
 pub struct Setup {
     /// The directory.
     pub dir: NodeDir,
@@ -114,7 +112,7 @@ impl Setup {
 }
 
 /// Creates the first node of a new cluster. `read_input` reads the files of an existing authority.
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn init(
     world: &World,
     init: &Init,
@@ -252,7 +250,7 @@ fn check_unchanged(
 
 /// Joins the cluster of `token`, or adds its roles or more disks to the node in `dir`. A machine with
 /// the used disks of a node becomes that node.
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn join(
     world: &World,
     dir: &Path,

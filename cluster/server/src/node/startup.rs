@@ -1,7 +1,7 @@
 //! Tells the user and systemd which servers of a node run.
 
 use nodes::NodeSettings;
-use runtime::{internal::supervisor::Service, parent};
+use runtime::{parent, supervisor::Service};
 use wire::auth::Grant;
 use world::Time;
 

@@ -19,7 +19,7 @@ use nodes::{Agent, EnrollmentClient, Machine, NodeSettings};
 use runtime::endpoint::source_ip;
 use tokio::sync::watch;
 use wire::ClusterId;
-use world::{World, internal::background};
+use world::{World, background};
 
 use crate::admin::Connect as _;
 

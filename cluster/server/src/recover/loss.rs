@@ -8,13 +8,12 @@ use client::{
     failure::{Failure, Kind, OrFail as _, Outcome},
     remote::Remote,
 };
-use lockservice::{internal::Reports, message::SessionRow};
+use lockservice::{Reports, message::SessionRow};
 use world::World;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A loss to which the operator has consented.
-#[non_exhaustive]
 pub struct AcceptedLoss {
     /// What may be lost.
     pub loss: JournalLoss,
@@ -25,7 +24,6 @@ pub struct AcceptedLoss {
 }
 
 /// One session of a running cluster.
-#[non_exhaustive]
 pub struct Session<'a> {
     world: &'a World,
     number: u64,

@@ -16,7 +16,6 @@ use super::{
 };
 
 /// A plan, and the losses that the operator accepts.
-#[non_exhaustive]
 pub struct Proposal {
     /// The new volume map.
     pub plan: Plan,

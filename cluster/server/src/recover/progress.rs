@@ -6,7 +6,6 @@ use world::Address;
 
 /// A step of a recovery.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub enum Step<'a> {
     /// Waiting for the reports of the block servers at this address.
     Surveying(&'a Address),
@@ -24,7 +23,6 @@ pub enum Step<'a> {
 
 /// What a [`Meter`] counts.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub enum Unit {
     /// The share of its blocks that the slowest block server has listed.
     Listing,

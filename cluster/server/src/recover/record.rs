@@ -23,7 +23,6 @@ use crate::role::generation::UNFINISHED_RECOVERY;
 /// Why a file is reported. Later variants are worse.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Label {
     /// A journal had changes of the file.
     Replayed,
@@ -85,7 +84,6 @@ impl From<Doubt> for Label {
 
 /// A journal that had records.
 #[derive(Clone, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct JournalRow {
     /// The volume's name.
     pub volume: String,

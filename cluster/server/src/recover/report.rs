@@ -16,7 +16,6 @@ use super::{
 use crate::shell::quoted;
 
 /// A finished recovery.
-#[non_exhaustive]
 pub struct Report<'a> {
     proposal: &'a Proposal,
     record: &'a Record,

@@ -24,7 +24,6 @@ use crate::{
 };
 
 /// The coordinators that a recovery writes, locked against other processes.
-#[non_exhaustive]
 pub struct Target {
     /// The argument that named the target.
     pub(super) path: PathBuf,

@@ -30,7 +30,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// What the check of the file system has found.
 #[derive(Default)]
-#[non_exhaustive]
 pub struct Findings {
     /// The number of regular files.
     pub checked_files: u64,
@@ -257,7 +256,7 @@ impl Restore<'_> {
         }
         // After a loss, an extent that counts as free may have data that a repair can save.
         if findings.damage.is_empty() && !self.accept_data_loss {
-            let requested = fs::internal::request_cleaning(self.world, &**disk).await;
+            let requested = fs::dirty_segments::request_cleaning(self.world, &**disk).await;
             requested.or_fail(Kind::Failed, || "cannot write to the volume".into())?;
         }
         if !inodes.is_empty() || !findings.damage.is_empty() || record.worst_doubt().is_some() {

@@ -8,14 +8,14 @@ use std::{
 };
 
 use blockstore::{
-    Space,
+    EngineOptions, Space, capacity,
     engine::{Engine, EngineConfig},
     ids::ServerId,
-    internal::{EngineOptions, capacity, recorded_half, reserve_of},
     protocol::{
         bulk::{BulkService, ConnectionPool},
         link::MapLink,
     },
+    recorded_half, reserve_of,
     scrub::{ScrubConfig, Scrubber, rpc::ScrubService},
     server::{Server, ServerConfig},
     store::Store,
@@ -27,10 +27,10 @@ use client::{
     failure::{Failure, Kind, OrFail as _, Outcome},
     identity,
 };
-use monitor::{Reporter, internal::Limitation, rpc::ReportService};
+use monitor::{Limitation, Reporter, rpc::ReportService};
 use runtime::{endpoint::Endpoint, reporting};
 use wire::{NodeId, Role, bulk::Extended};
-use world::{Task, World, internal::background};
+use world::{Task, World, background};
 
 use crate::inodes::{self, Inodes};
 
@@ -67,7 +67,7 @@ impl BlockServer {
     ///
     /// The server reaches its peers through `block_pool`, and attaches itself there so that other
     /// users of `block_pool` in this process call it directly.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub(crate) async fn start(
         world: &World,
         config: &config::Block,
@@ -89,7 +89,7 @@ impl BlockServer {
         let options = EngineOptions {
             index_cache,
             fast_half: wanted.clone(),
-            metadata: fs::internal::METADATA_ADDRESSES,
+            metadata: fs::METADATA_ADDRESSES,
         };
         let opened =
             world.blocking(move || Engine::open_with(&engine_world, settings, &options)).await;
@@ -204,7 +204,7 @@ fn reporter(
         let not_ready = (!server.has_lease()).then(|| "no lease from the coordinators".to_owned());
         reporting::report(&world, not_ready, |into| {
             server.collect_metrics(into);
-            let stall = blockstore::internal::disk_stall(&server);
+            let stall = server.disk_stall();
             into.set_labeled(&metrics::catalog::DISK_STALL, &dir, stall.as_secs());
             engine.collect_metrics(into);
             for dir in [Path::new(&dir)].into_iter().chain(engine.fast_half()) {

@@ -24,10 +24,8 @@ use runtime::{endpoint::Endpoint, reporting::VERSION};
 use wire::{Identity, NodeId, Role, ServerHandle};
 use world::{
     File, World,
-    internal::{
-        background::Owned,
-        notes::{Inbox, Topic},
-    },
+    background::Owned,
+    notes::{Inbox, Topic},
 };
 
 use crate::{
@@ -65,7 +63,7 @@ pub(crate) struct Coordinator {
 
 impl Coordinator {
     /// Starts the coordinator and serves it on its configured address.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub(crate) async fn start_serving(
         world: &World,
         config: &config::Coordinator,
@@ -220,14 +218,14 @@ impl Coordinator {
 
 /// Only a build for tests reads this, because a leader's lease is safe only if all members agree.
 fn election_timeout_of_test() -> Option<Duration> {
-    let text = world::internal::test_switch("PLUMERIA_TEST_ELECTION_TIMEOUT")?;
+    let text = world::test_switch("PLUMERIA_TEST_ELECTION_TIMEOUT")?;
     humantime::parse_duration(&text).ok()
 }
 
 /// A new client knows no other relay than the coordinators.
 fn relay_to_block_servers(world: &World, host: &Arc<Host<Map>>) {
     let host = Arc::downgrade(host);
-    wire::internal::relay_to(world, move |target| {
+    wire::relay_to(world, move |target| {
         let is_listed = |map: &mut Map| map.addresses().any(|(_, address)| address == target);
         host.upgrade().is_some_and(|host| host.with(is_listed))
     });

@@ -12,11 +12,7 @@ use std::{
 use metrics::{Snapshot, catalog};
 use parking_lot::Mutex;
 use tokio::sync::SetOnce;
-use world::{
-    File, Time, World,
-    disk::Space,
-    internal::{UsedFiles, background},
-};
+use world::{File, Time, UsedFiles, World, background, disk::Space};
 
 use crate::inodes::Inodes;
 

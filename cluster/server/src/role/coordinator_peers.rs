@@ -21,7 +21,7 @@ use lockservice::{Server, Service, Shard};
 use replica::Mesh;
 use tokio::sync::watch;
 use wire::{Identity, NodeId};
-use world::{Address, World, internal::background};
+use world::{Address, World, background};
 
 /// How long a starting coordinator waits for the status of the others.
 const START_SURVEY_TIMEOUT: Duration = Duration::from_secs(1);

@@ -9,11 +9,8 @@ use replica::{Host, Role, Runtime, Status};
 use runtime::{membership, reporting};
 use tokio::sync::watch;
 use world::{
-    World,
-    internal::{
-        background,
-        notes::{Topic, note},
-    },
+    World, background,
+    notes::{Topic, note},
 };
 
 use super::coordinator_disk::DiskWatch;

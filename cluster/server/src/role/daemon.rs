@@ -22,7 +22,7 @@ use crate::role::{
 const CLONE_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs a coordinator. With `exposed`, it may listen on any address without TLS.
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn coordinator(world: &World, file: &Path, exposed: bool) -> Outcome {
     let (config, node) = disk::load_coordinator(world, file, exposed).await?;
     let endpoints = Endpoints::start(world, config.http.as_ref(), exposed).await?;
@@ -41,7 +41,7 @@ pub async fn coordinator(world: &World, file: &Path, exposed: bool) -> Outcome {
 }
 
 /// Runs a block server. With `exposed`, it may listen on any address without TLS.
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn block(world: &World, file: &Path, exposed: bool) -> Outcome {
     let (config, node) = disk::load_block(world, file)?;
     let endpoints = Endpoints::start(world, config.http.as_ref(), exposed).await?;

@@ -111,7 +111,7 @@ pub(crate) fn block_check(config: &config::Block, node: Option<&NodeServer>) -> 
 
 /// Where a block server should have its index and its journals, if not in its directory.
 pub(super) fn fast_half(config: &config::Block) -> Option<PathBuf> {
-    Some(blockstore::internal::half_in(config.fast.as_ref()?, ServerId(config.node)))
+    Some(blockstore::half_in(config.fast.as_ref()?, ServerId(config.node)))
 }
 
 /// Waits until the block server of this process may open its directory.

@@ -11,9 +11,9 @@ use client::{
     failure::{Failure, Kind, Outcome},
 };
 use nodes::{Adoption, BackupSnapshots, ClusterSettings, Enrollment, Error, Membership, TlsDir};
-use runtime::internal::snapshots::Target;
+use runtime::snapshots::Target;
 use wire::{Identity, tls::Credentials};
-use world::{Address, World, internal::background};
+use world::{Address, World, background};
 
 use crate::{
     admin::{self, raft_admin},

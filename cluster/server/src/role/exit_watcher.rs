@@ -13,7 +13,7 @@ use std::{
 
 use blockstore::ids::{Incarnation, ServerId};
 use client::{coordinators::members_file::stored_in, failure::Outcome, remote::Remote};
-use runtime::{internal::launch, signals::Shutdown};
+use runtime::{launch, signals::Shutdown};
 use world::World;
 
 use crate::role::disk;

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use fuse::KernelVersion;
-use monitor::internal::Limitation;
+use monitor::Limitation;
 use rustix::{
     fs::{Mode, OFlags, major, minor},
     io::Errno,

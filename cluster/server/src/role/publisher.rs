@@ -14,13 +14,10 @@ use futures_util::{
     FutureExt as _,
     future::{BoxFuture, select},
 };
-use monitor::internal::Look;
+use monitor::Look;
 use runtime::session::ClientIdentity;
 use tokio::sync::oneshot;
-use world::{
-    World,
-    internal::{background, notes::Inbox},
-};
+use world::{World, background, notes::Inbox};
 
 use super::{quota_reader::Reader, quota_watch::QuotaWatch};
 use crate::{

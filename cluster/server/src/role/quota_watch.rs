@@ -4,8 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use client::VolumeRef;
 use monitor::quota_rpc::QuotaReader as _;
-use nodes::internal::{EventRecord, EventRing};
-use world::{World, internal::background};
+use nodes::{EventRecord, EventRing};
+use world::{World, background};
 
 use super::quota_reader::Reader;
 use crate::admin::filling_quotas::FillingQuotas;

@@ -11,7 +11,7 @@ use blockstore::map::Map;
 use futures_util::future::join_all;
 use lockservice::Table;
 use replica::{Host, Role};
-use world::{Time, World, internal::background::Owned};
+use world::{Time, World, background::Owned};
 
 /// A leader is slow if a majority fails to answer within this time, [`PROBES`] times in a row.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
@@ -81,7 +81,7 @@ async fn is_slow(world: &World, member: &impl Member) -> bool {
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
-    use world::internal::testing::{test_world, virtual_time};
+    use world::testing::{test_world, virtual_time};
 
     use super::*;
 

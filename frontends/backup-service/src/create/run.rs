@@ -2,9 +2,9 @@
 
 use std::{pin::pin, sync::Arc};
 
-use backup::{BackupSession, Created, Meter, Origin, Repository, internal};
+use backup::{BackupSession, Created, Meter, Origin, Repository};
 use blockstore::snapshot::{Catalog, Snapshot};
-use client::{Connector, failure::Outcome, internal::History};
+use client::{Connector, History, failure::Outcome};
 use world::World;
 
 use super::Options;
@@ -66,7 +66,7 @@ impl<S: Site> Run<'_, S> {
         meter: &Meter,
         stop: impl Future<Output = ()>,
     ) -> Outcome<(Created, Option<LastBackup>)> {
-        let (connector, backups) = (self.connector, internal::earlier_backups(session));
+        let (connector, backups) = (self.connector, session.earlier_backups());
         let (history, catalog) = (History::read(connector).await?, connector.catalog().await?);
         let snapshots = catalog.snapshots(connector.volume().handle);
         let find = |info: &_| source::find(snapshots, history, info);
@@ -88,7 +88,7 @@ impl<S: Site> Run<'_, S> {
             used.push(snapshot.clone());
             let source = Arc::new(Snapshots::open(connector, history, used).await?);
             let info = (source::describe(history, &snapshot), snapshot.id);
-            internal::copy(session, source, info, descent, meter).await.map_err(failure)
+            session.copy_with_descent(source, info, descent, meter).await.map_err(failure)
         };
         let created = until(stop, copy).await?;
 
@@ -100,8 +100,8 @@ impl<S: Site> Run<'_, S> {
                 tracing::warn!(snapshot, error, "cannot delete a snapshot; the next backup does");
             }
         }
-        let new = internal::ancestry(&created.backup.summary);
-        let is_behind = |it: &_| internal::ancestry(it).descends_from(new.point);
+        let new = created.backup.summary.ancestry();
+        let is_behind = |it: &backup::Summary| it.ancestry().descends_from(new.point);
         let (volume, history) = (volume.identity.clone(), history.to_string());
         let last = LastBackup::Known { point: new.point, volume, history };
         let is_latest = !new.is_copy

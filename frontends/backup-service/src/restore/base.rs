@@ -3,18 +3,13 @@
 use std::{ops::Range, sync::Arc};
 
 use backup::{
-    Backup, BackupId, Error, Listing, Meter, Repository, TargetState,
-    internal::{Candidate, differences},
+    Backup, BackupId, Candidate, Error, Listing, Meter, Repository, TargetState, differences,
 };
 use blockstore::{BLOCK, Offset, VirtualDisk, changes::Granularity};
 use client::{
-    Connector,
+    Connector, History,
     failure::{Failure, Kind, Outcome},
-    internal::History,
-    restore::{
-        Restore,
-        internal::{self as restore, Earlier, Restored},
-    },
+    restore::{Earlier, Restore, Restored},
 };
 use fs::layout::geometry::is_data_page;
 
@@ -128,7 +123,7 @@ pub(super) async fn survey(
     // A new file system has only the block with the mark.
     let empty_end = if restore.volume().size.is_some() { 0 } else { BLOCK };
     if state.differences.last().is_some_and(|last| last.end > empty_end) {
-        let (disk, stored) = (restore::disk(restore), std::mem::take(&mut state.differences));
+        let (disk, stored) = (restore.disk(), std::mem::take(&mut state.differences));
         let candidate = Candidate { disk, stored, is_converted: |_| false };
         state.differences =
             differences(repository, backup, candidate, meter).await.map_err(failure)?;

@@ -1,9 +1,6 @@
 //! Decides whether a restore needs more consent than the operator has given.
 
-use backup::{
-    Backup, Listing,
-    internal::{self, Newest, RestoreNote},
-};
+use backup::{Backup, Listing, Newest, RestoreNote};
 use client::{
     failure::{Failure, Kind, Outcome},
     format_time,
@@ -19,7 +16,7 @@ pub(super) fn check(
     listing: &Listing,
 ) -> Outcome {
     let Request { backup, volume, overwrite, is_named, .. } = *request;
-    let (new, id) = (internal::ancestry(&backup.summary), backup.id);
+    let (new, id) = (backup.summary.ancestry(), backup.id);
     let refuse = |message: String| Err(Failure::new(Kind::Failed, message));
     let replaced = held.filter(|held| !new.descends_from(held.ancestry.point));
     let mut conflict = None;
@@ -61,7 +58,7 @@ pub(super) fn check(
     // A standby goes on following its own lineage.
     let followed = held.filter(|_| !overwrite).map(|it| it.ancestry.point);
     let is_choice = |rival: &&Backup| {
-        followed.is_none_or(|point| internal::ancestry(&rival.summary).descends_from(point))
+        followed.is_none_or(|point| rival.summary.ancestry().descends_from(point))
     };
     match rivals.into_iter().rfind(is_choice) {
         None => {
@@ -105,12 +102,12 @@ pub(super) fn require_complete(request: &Request<'_>, listing: &Listing) -> Outc
 
 /// Whether the repository has newer data of the backup's volume.
 pub(super) fn is_step_back(backup: &Backup, listing: &Listing) -> bool {
-    let point = |it: &Backup| internal::ancestry(&it.summary).point;
+    let point = |it: &Backup| it.summary.ancestry().point;
     newest_like(backup, listing).is_some_and(|newest| point(newest.backup) != point(backup))
 }
 
 /// The newest backup of the volumes that have the name of that of `backup`.
 fn newest_like<'a>(backup: &Backup, listing: &'a Listing) -> Option<Newest<'a>> {
     let has_name = |it: &&Backup| it.summary.volume.name == backup.summary.volume.name;
-    internal::newest(&listing.backups.iter().filter(has_name).collect::<Vec<_>>())
+    backup::newest(&listing.backups.iter().filter(has_name).collect::<Vec<_>>())
 }

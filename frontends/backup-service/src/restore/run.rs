@@ -3,16 +3,13 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use backup::{Backup, Damage, Error, Listing, Meter, Repository, Target, internal::Losses};
+use backup::{Backup, Damage, Error, Listing, Losses, Meter, Repository, Target};
 use blockstore::{BLOCK, Offset, PAGE};
 use bytes::Bytes;
 use client::{
     Connector, VolumeRef,
     failure::{Failure, Kind, Outcome},
-    restore::{
-        Restore, RestoreRequest, RestoreStart,
-        internal::{self, Earlier, MAX_REPORT_BYTES},
-    },
+    restore::{Earlier, MAX_REPORT_BYTES, Restore, RestoreRequest, RestoreStart, write_report},
 };
 use futures_util::future::BoxFuture;
 use tokio::sync::RwLock;
@@ -44,8 +41,8 @@ impl Shared {
         }
         let restore = self.0.read().await;
         let restore = restore.as_ref().ok_or_else(|| failure(ended()))?;
-        let losses = losses::trace(&internal::disk(restore), backup, lost).await?;
-        internal::write_report(restore, &losses.clone().encode(MAX_REPORT_BYTES)).await?;
+        let losses = losses::trace(&restore.disk(), backup, lost).await?;
+        write_report(restore, &losses.clone().encode(MAX_REPORT_BYTES)).await?;
         Ok(losses)
     }
 }
@@ -71,7 +68,7 @@ impl Target for Shared {
 }
 
 /// As [`super::restore`], and ends early when `stop` does.
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn run(
     connector: &Connector,
     source: (&Repository, &Listing),
@@ -94,7 +91,7 @@ pub async fn run(
     let begin = RestoreRequest::new(volume, backup.summary.volume.raw_bytes, &label);
     let mut note = note_for(backup);
     note.ancestry.is_step_back = consent::is_step_back(backup, listing);
-    let begin = internal::with_note(begin.overwrite(*overwrite), note.encode(), base.is_none());
+    let begin = begin.overwrite(*overwrite).with_note(note.encode(), base.is_none());
     let (previous, written) = (earlier.snapshots.last(), backup::Restored::default());
     let is_repeated = previous.is_some();
     let restore = match connector.begin_restore(&begin).await? {
@@ -136,10 +133,10 @@ pub async fn run(
         let (is_incremental, written, losses) = written?;
         note.is_whole = written.lost.bytes == 0;
         if !note.is_whole {
-            internal::relabel(&mut restore, format!("{}{PARTIAL}", backup.id), note.encode());
+            restore.relabel(format!("{}{PARTIAL}", backup.id), note.encode());
         }
         // Only a whole copy of the same or a later state replaces an earlier restore.
-        let kept = internal::keep_snapshots(&mut restore, |it| {
+        let kept = restore.keep_snapshots(|it| {
             let old = note_of(&it.record, &listing.backups);
             !(note.is_whole
                 && old.is_some_and(|old| note.ancestry.descends_from(old.ancestry.point)))
@@ -208,7 +205,7 @@ async fn require_fit(
 /// Fails if the restore could not finish for lack of a superblock.
 async fn require_superblock(repository: &Repository, request: &Request<'_>) -> Outcome {
     let Request { backup, accepts_loss, .. } = *request;
-    let has_copy = backup::internal::has_first_block(&backup.summary);
+    let has_copy = backup.summary.has_first_block();
     if backup.summary.volume.raw_bytes.is_some() || (has_copy && accepts_loss) {
         return Ok(());
     }

@@ -1,15 +1,12 @@
 //! Refuses a restore that surely cannot fit. It would fill the cluster for all volumes, and leave its own
 //! unusable.
 
-use backup::{
-    Backup, Meter, Repository, TargetState,
-    internal::{Candidate, blocks_to_write, differences},
-};
+use backup::{Backup, Candidate, Meter, Repository, TargetState, blocks_to_write, differences};
 use blockstore::BLOCK;
 use client::{
     Connector,
     failure::{Failure, Kind, Outcome},
-    restore::internal::Present,
+    restore::Present,
 };
 
 use crate::failure;

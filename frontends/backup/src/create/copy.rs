@@ -18,7 +18,7 @@ use super::{
     source::Source,
 };
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     error::{Error, Result},
     format::{
         damage::Damage,
@@ -131,7 +131,7 @@ impl<'a> Copier<'a> {
             let mut packs = Packs::list(self.repository, drop).await?;
             let damaged = packs.damaged_chunks(self.repository, &table, self.meter).await?;
             self.has_met_damage |= !damaged.is_empty() || !packs.suspects.is_empty();
-            if damaged.is_empty() || InternalBug::PacksUnchecked.is_enabled() {
+            if damaged.is_empty() || Bug::PacksUnchecked.is_enabled() {
                 return Ok(table);
             }
             if resends < MAX_RESENDS {

@@ -1,7 +1,7 @@
 //! The object `config`, which is plain text. Its checksum tells damage from a wrong key.
 
 use ring::digest::{SHA256, digest};
-use world::internal::hex;
+use world::hex;
 
 use super::key::Key;
 

@@ -8,7 +8,6 @@ use super::{address, block::pages_in};
 
 /// The parts of a volume that cannot be read from a backup.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct Damage {
     /// Their size.
     pub bytes: u64,

@@ -24,7 +24,6 @@ const SUMMARY_OFFSET: usize = 4;
 
 /// The volume that a backup is of.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Origin {
     /// The volume's name.
     pub name: String,
@@ -44,7 +43,6 @@ impl Origin {
 
 /// The snapshot that a backup equals.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct SnapshotInfo {
     /// The snapshot's name.
     pub name: String,
@@ -64,7 +62,6 @@ impl SnapshotInfo {
 
 /// What a listing shows of a backup.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Summary {
     /// Greater than that of every backup that was finished when this one began.
     pub sequence: u64,
@@ -120,8 +117,10 @@ impl Summary {
         }
     }
 
-    /// The backups without a recorded ancestry form one lineage for each volume, ordered by time.
-    pub(crate) fn ancestry(&self) -> Ancestry {
+    /// The place of a backup among the others. Those without a recorded ancestry form one lineage for
+    /// each volume, ordered by time.
+    #[must_use]
+    pub fn ancestry(&self) -> Ancestry {
         self.ancestry.clone().unwrap_or_else(|| {
             let Origin { identity, name, .. } = &self.volume;
             let hash = digest(&SHA256, format!("{identity} {name}").as_bytes());
@@ -130,6 +129,12 @@ impl Summary {
             let point = Point { lineage, step: 0, time, sequence };
             Ancestry::new(point, None, Vec::new())
         })
+    }
+
+    /// Whether the manifest has a copy of the volume's first block.
+    #[must_use]
+    pub const fn has_first_block(&self) -> bool {
+        self.first_block.is_some()
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use world::{Rng, internal::hex};
+use world::{Rng, hex};
 
 pub(crate) const CONFIG: &str = "config";
 pub(crate) const PACKS: &str = "packs";

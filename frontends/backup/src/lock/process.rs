@@ -5,7 +5,7 @@ use std::{io, os::unix::fs::MetadataExt as _};
 use ring::digest::{SHA256, digest};
 use world::{
     Rng,
-    internal::procfs::{self, Task},
+    procfs::{self, Task},
 };
 
 use crate::format::names::random;
@@ -25,7 +25,7 @@ impl Process {
     fn from_proc() -> Option<Self> {
         let pid = std::process::id();
         procfs::has_own_ids().then_some(())?;
-        let boot = world::internal::boot_id()?;
+        let boot = procfs::boot_id()?;
         let namespace = Task::own().link("ns/pid")?;
         let user = Task::own().directory().metadata().ok()?.uid();
         let hash = digest(&SHA256, format!("{boot} {} {user}", namespace.display()).as_bytes());

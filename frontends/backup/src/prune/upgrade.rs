@@ -27,7 +27,7 @@ pub struct Upgraded {
 ///
 /// # Errors
 /// If the storage fails or the lock was lost.
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn upgrade(
     session: &PruneSession,
     is_metadata: fn(u64) -> bool,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{ManifestObject, Repository};
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     error::Result,
     format::names::{Instance, Kind, ManifestName, PENDING, PendingMarker, SPARE_BACKUPS},
 };
@@ -45,7 +45,7 @@ impl Repository {
         }
         for (name, (_, size)) in found {
             let object = ManifestObject { name, size };
-            match times.get(&name).filter(|_| !bug::is_enabled(Bug::PendingManifestCounts)) {
+            match times.get(&name).filter(|_| !Bug::PendingManifestCounts.is_enabled()) {
                 Some(time) => folder.pending.push((object, *time)),
                 None => folder.confirmed.push(object),
             }

@@ -2,7 +2,7 @@
 
 use std::{path::Path, sync::Arc};
 
-use world::{World, internal::hex};
+use world::{World, hex};
 
 use super::{Backup, Repository};
 use crate::{
@@ -19,7 +19,6 @@ use crate::{
 const MAX_CONFIG_BYTES: u64 = 4096;
 
 /// What [`Repository::init`] has done.
-#[non_exhaustive]
 pub struct Initialized {
     /// The repository.
     pub repository: Repository,

@@ -13,7 +13,6 @@ use super::{KEY, Site, keep_last, open};
 use crate::{
     Error, Meter, PruneRequest,
     format::{config::with_checksum, names::Instance},
-    internal::unreadable_that_may_be_newest,
 };
 
 pub(super) fn flip(bytes: &Bytes, at: usize) -> Bytes {
@@ -194,7 +193,7 @@ fn unreadable_backup_blocks_the_choice_only_if_it_may_be_the_newest() {
                 site.storage.objects.lock().insert(instance.name(backup.object.name), Bytes::new());
             }
             let listing = site.repository.list().await.unwrap();
-            let doubt = |volume| unreadable_that_may_be_newest(&listing, Some(volume));
+            let doubt = |volume| listing.unreadable_that_may_be_newest(Some(volume));
             assert_eq!(doubt(&backup.summary.volume.name), is_last.then_some(backup.id));
             assert_eq!(doubt("another volume"), Some(backup.id));
         }

@@ -3,17 +3,14 @@
 use world::testing::simulate;
 
 use super::{Site, keep_last};
-use crate::{
-    Backup, BackupId, PruneRequest, Retention,
-    internal::{Descent, ancestry, newest},
-};
+use crate::{Backup, BackupId, Descent, PruneRequest, Retention, newest};
 
 fn own(backup: &Backup) -> Descent {
-    Descent::Own(ancestry(&backup.summary).point)
+    Descent::Own(backup.summary.ancestry().point)
 }
 
 fn descends(later: &Backup, earlier: &Backup) -> bool {
-    ancestry(&later.summary).descends_from(ancestry(&earlier.summary).point)
+    later.summary.ancestry().descends_from(earlier.summary.ancestry().point)
 }
 
 /// The newest backup, followed by its rivals.
@@ -70,7 +67,7 @@ fn old_image_does_not_continue_a_lineage_whose_end_was_pruned() {
         let monday = site.create_after(Descent::Unknown, 1, 100).await;
         let tuesday = site.create_after(own(&monday), 5, 200).await;
         let restored =
-            site.create_after(Descent::Restored(ancestry(&tuesday.summary)), 9, 300).await;
+            site.create_after(Descent::Restored(tuesday.summary.ancestry()), 9, 300).await;
         assert_eq!(kept(&site, &keep_last(1)).await, [restored.id]);
         let image = site.create_after(own(&monday), 2, 400).await;
         assert!(descends(&image, &monday) && !descends(&restored, &image));
@@ -84,17 +81,17 @@ fn unchanged_standby_hides_nothing_and_failover_continues() {
         let site = Site::new(&world, 32).await;
         let monday = site.create_after(Descent::Unknown, 1, 100).await;
         let tuesday = site.create_after(own(&monday), 2, 200).await;
-        site.create_after(Descent::Unchanged(ancestry(&monday.summary)), 7, 300).await;
+        site.create_after(Descent::Unchanged(monday.summary.ancestry()), 7, 300).await;
         assert_eq!(choice(&site).await, [tuesday.id]);
 
         let failover =
-            site.create_after(Descent::Restored(ancestry(&tuesday.summary)), 8, 400).await;
+            site.create_after(Descent::Restored(tuesday.summary.ancestry()), 8, 400).await;
         assert!(descends(&failover, &monday));
         assert_eq!(choice(&site).await, [failover.id]);
         let stale = site.create_after(own(&tuesday), 3, 500).await;
         assert_eq!(choice(&site).await, [stale.id, failover.id]);
 
-        let back = site.create_after(Descent::Restored(ancestry(&failover.summary)), 4, 600).await;
+        let back = site.create_after(Descent::Restored(failover.summary.ancestry()), 4, 600).await;
         assert_eq!(choice(&site).await, [back.id]);
         assert_eq!(kept(&site, &keep_last(1)).await, [stale.id, back.id]);
     });

@@ -13,10 +13,9 @@ use super::{
     volume::{METADATA_CHUNK, is_metadata},
 };
 use crate::{
-    Backup, Error, Meter, PruneRequest,
+    Backup, Error, Meter, PruneRequest, Upgraded,
     error::Result,
     format::{address, block::pages_in, index::Location},
-    internal::{self, Upgraded},
     pack_reader::read_index,
 };
 
@@ -35,7 +34,7 @@ impl Site {
 
     async fn upgrade(&self) -> Result<Upgraded> {
         let session = self.repository.begin_prune(Duration::ZERO).await?;
-        let upgraded = internal::upgrade(&session, is_metadata, &Meter::default()).await;
+        let upgraded = crate::upgrade(&session, is_metadata, &Meter::default()).await;
         session.close().await;
         upgraded
     }

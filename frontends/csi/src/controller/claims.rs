@@ -9,9 +9,8 @@
 use std::sync::atomic::AtomicBool;
 
 use fs::{
-    Caller, Error, Fs, Kind, Node, RenameMode, SetAttributes,
-    internal::{FileError, FilePath, Handle as Directory, Links, Removal, View, is_outage},
-    quota::Limits,
+    Caller, Error, FileError, FilePath, Fs, Handle as Directory, Kind, Links, Node, Removal,
+    RenameMode, SetAttributes, View, is_outage, quota::Limits,
 };
 use tonic::Status;
 

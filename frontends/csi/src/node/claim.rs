@@ -2,7 +2,7 @@
 
 use std::{os::fd::OwnedFd, path::Path};
 
-use fs::{internal::acl_of_mode, permissions::DEFAULT_ACL};
+use fs::{acl_of_mode, permissions::DEFAULT_ACL};
 use rustix::{
     fs::{
         AtFlags, CWD, Gid, Mode, OFlags, XattrFlags, chmodat, chownat, fgetxattr, fsetxattr, fstat,

@@ -242,7 +242,7 @@ impl Mounts {
     fn can_leave_write_back(&self, source: &Source, target: &Path) -> Result<bool, Status> {
         let mut records = self.state.records()?.into_iter();
         let is_shared = records.any(|it| it.source == *source && it.targets.len() > 1);
-        let is_saved = || read_attribute(target, fs::internal::SAVED, self.timeout);
+        let is_saved = || read_attribute(target, fs::control::SAVED, self.timeout);
         Ok(is_shared && matches!(is_saved(), Some(Ok(_))))
     }
 

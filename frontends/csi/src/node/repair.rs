@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use tonic::Status;
-use world::{Time, World, internal::Backoff};
+use world::{Backoff, Time, World};
 
 use super::{mounts::Mounts, records::Record};
 

@@ -80,12 +80,12 @@ impl Invalidation {
             Some(_) => MergeClass::Pages,
         }
     }
-}
 
-/// The byte range of `invalidation`, if it is about pages.
-#[must_use]
-pub const fn invalidated_pages(invalidation: &Invalidation) -> Option<(u64, u64)> {
-    invalidation.pages
+    /// The byte range of `invalidation`, if it is about pages.
+    #[must_use]
+    pub const fn invalidated_pages(&self) -> Option<(u64, u64)> {
+        self.pages
+    }
 }
 
 /// The merged invalidations of one inode, with the progress flags of all their callers.

@@ -32,12 +32,6 @@ pub struct StaleName {
 /// cancels the names that were not sent yet.
 pub(super) type Batches = Vec<Weak<[StaleName]>>;
 
-/// Whether the kernel supports [`StaleName::expire_only`].
-#[must_use]
-pub fn can_expire_names(notifier: &Notifier) -> bool {
-    notifier.shared.kernel >= EXPIRE_SINCE
-}
-
 /// As [`can_expire_names`], before there is a notifier.
 #[must_use]
 pub fn kernel_expires_names() -> bool {
@@ -69,6 +63,12 @@ impl Notifier {
                 Err(InvalidationTimeout(directory))
             }
         }
+    }
+
+    /// Whether the kernel supports [`StaleName::expire_only`].
+    #[must_use]
+    pub fn can_expire_names(&self) -> bool {
+        self.shared.kernel >= EXPIRE_SINCE
     }
 }
 

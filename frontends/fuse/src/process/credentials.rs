@@ -1,7 +1,7 @@
 //! The user, the groups and the capabilities of a calling thread.
 
-use world::internal::{
-    has_id_mapped_mount,
+use world::{
+    mount_table::has_id_mapped_mount,
     procfs::{IdMap, Task},
 };
 

@@ -226,7 +226,7 @@ mod tests {
 
     #[test]
     fn first_format_is_read() {
-        let bytes = world::internal::hex::decode_all(FIRST_FORMAT).unwrap();
+        let bytes = world::hex::decode_all(FIRST_FORMAT).unwrap();
         let wait = LockWait {
             id: 1,
             node: 2,

@@ -10,7 +10,7 @@ use rustix::{
     fs::{Mode, OFlags, ResolveFlags, open, openat2},
     io::Errno,
 };
-use world::internal::procfs::Task;
+use world::procfs::Task;
 
 use crate::{Ino, descriptor::cached_stat, process, root::Root};
 

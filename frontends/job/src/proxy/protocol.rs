@@ -47,7 +47,6 @@ pub(crate) enum Request {
 
 /// A request about jobs. A job is named by its ID or a prefix of that.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Query {
     /// Lists the running jobs.
     Running,
@@ -63,7 +62,6 @@ pub enum Query {
 
 /// The result of a [`Query`].
 #[derive(Debug, Default, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Answer {
     /// The listed jobs, or the one that was found.
     pub jobs: Vec<JobInfo>,
@@ -71,7 +69,6 @@ pub struct Answer {
     pub logs: Vec<Log>,
     /// The user of each job, if that is known.
     #[serde(default)]
-    #[doc(hidden)]
     pub uids: std::collections::BTreeMap<u64, u32>,
 }
 

@@ -14,7 +14,7 @@ use lockservice::Registry;
 use parking_lot::Mutex;
 use runtime::session::ClientIdentity;
 use tokio::sync::watch;
-use world::{Task, World, internal::background};
+use world::{Task, World, background};
 
 use crate::workers;
 

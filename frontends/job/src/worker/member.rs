@@ -8,7 +8,7 @@ use mapreduce::Peers;
 use parking_lot::Mutex;
 use runtime::membership;
 use serde_json::json;
-use world::{Address, World, internal::background};
+use world::{Address, World, background};
 
 use crate::workers;
 

@@ -124,7 +124,7 @@ impl Predecessor {
     }
 
     /// Takes the mount over, and begins to serve it. After an error, `incoming` has no changes.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub(crate) async fn take_over(
         self,
         plan: &Plan,
@@ -205,7 +205,7 @@ impl Predecessor {
 
 /// A daemon that uses its own mount would keep it busy, and could wait for itself.
 fn leave_mount(mountpoint: &Path) -> Outcome {
-    for descriptor in world::internal::procfs::Task::own().descriptors().into_iter().flatten() {
+    for descriptor in world::procfs::Task::own().descriptors().into_iter().flatten() {
         if let Ok(file) = descriptor.read_link()
             && file.starts_with(mountpoint)
         {

@@ -30,7 +30,7 @@ pub struct Watch(Channel);
 
 impl Watch {
     /// Returns `None` if the daemon gives no report, as before release 0.4.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     pub async fn begin(world: &World, mounted: &Mounted, timeout: Duration) -> Option<Self> {
         let exchange = async {
             let daemon = socket::connect(world, mounted).await.ok()?;
@@ -74,11 +74,11 @@ pub(crate) struct Watchers(Vec<(Weak<Watcher>, Task)>);
 impl Watchers {
     pub(crate) async fn add(&mut self, world: &World, mount: &Mount, command: Channel) {
         self.0.retain(|(watcher, _)| watcher.strong_count() > 0);
-        let has_loss = Box::new(mount::internal::loss_check(mount));
+        let has_loss = Box::new(mount.loss_check());
         let watcher = Arc::new(Watcher { command, has_loss });
         let task = world.spawn("write-back for umount", {
             let (world, watcher) = (world.clone(), Arc::clone(&watcher));
-            let write_back = mount::internal::write_back(mount);
+            let write_back = mount.write_back();
             async move {
                 if watcher.command.receive().await.is_ok_and(|it| it.message == Message::WriteBack)
                 {

@@ -9,7 +9,7 @@ use client::{
 use futures_util::FutureExt as _;
 use lockservice::Locks as _;
 use mount::{Mount, State, handover::FORMAT};
-use runtime::{internal::successor::Successor, reporting::VERSION, signals::Shutdown};
+use runtime::{reporting::VERSION, signals::Shutdown, successor::Successor};
 use rustix::process::{Signal, geteuid};
 use world::{Time, World};
 
@@ -213,7 +213,7 @@ impl Listener {
     }
 
     /// Waits for the request of `successor`, and runs the steps up to the switch.
-    #[world::internal::compile_once]
+    #[world::compile_once]
     async fn switch_to(
         &self,
         successor: &Successor,

@@ -9,11 +9,7 @@ use client::{
     Handover, Outgoing,
     failure::{Failure, Kind, OrFail as _, Outcome},
 };
-use mount::{
-    Mount,
-    handover::Pause,
-    internal::{Suspension, end_long_lifetimes},
-};
+use mount::{Mount, Suspension, handover::Pause};
 use world::{Time, World};
 
 /// The limit on the first attempt, which doubles up to the second value.
@@ -42,7 +38,7 @@ pub(super) async fn pause<'a>(
 ) -> Outcome<Paused<'a>> {
     let (clock, mut limit, mut longest_earlier) = (&world.clock, FIRST_ATTEMPT, Duration::ZERO);
     let cannot_write = || "cannot write the changes back".to_owned();
-    let lifetimes = end_long_lifetimes(mount, deadline).await;
+    let lifetimes = mount.end_long_lifetimes(deadline).await;
     let _lifetimes = lifetimes.or_fail(Kind::Failed, || "cannot expire the cached names".into())?;
     loop {
         let mut handover = outgoing.begin();

@@ -10,7 +10,7 @@ use std::{
 
 use client::failure::{Failure, Kind, Outcome};
 use fuse::Mounted;
-use runtime::{control, internal::logs::ensure_private_dir};
+use runtime::{control, logs::ensure_private_dir};
 use rustix::process::geteuid;
 use tokio::net::{UnixListener, UnixStream};
 use world::World;
@@ -137,7 +137,7 @@ pub(crate) async fn connect(world: &World, mounted: &Mounted) -> Outcome<Channel
     let path = mounted.path.clone();
     let daemon = world.blocking(move || control::daemon(&path, REQUEST_TIMEOUT)).await;
     if let Some(pid) = daemon.as_ref().ok().and_then(control::Daemon::local_pid) {
-        let task = world::internal::procfs::Task::of(pid);
+        let task = world::procfs::Task::of(pid);
         let in_its_root = |path: PathBuf| task.path(&format!("root{}", path.display()));
         if let Some(channel) = connect_to_any(&paths.map(in_its_root), user).await {
             return Ok(channel);

@@ -16,7 +16,7 @@ use std::{
 };
 
 use client::failure::{Failure, Kind, OrFail as _, Outcome};
-use runtime::{internal::launch, log_file, parent, signals::Shutdown};
+use runtime::{launch, log_file, parent, signals::Shutdown};
 use rustix::process::Signal;
 use world::World;
 

@@ -2,11 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use fs::{
-    Fs,
-    internal::{Changes, SETGID},
-};
-use fuse::{Attributes, Errno, Ino, Process, Result, SetAttributes, internal::current_call};
+use fs::{Changes, Fs, SETGID};
+use fuse::{Attributes, Errno, Ino, Process, Result, SetAttributes, current_call};
 use world::{Time, Wall};
 
 use super::{MountedFs, calling_process};

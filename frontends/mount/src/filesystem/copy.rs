@@ -5,11 +5,8 @@
 
 use std::{sync::Arc, task::Poll};
 
-use fs::{
-    Allocate, Fs,
-    internal::{Changes, FileError},
-};
-use fuse::{Errno, Ino, Result, WriteOptions, internal::CopyRange};
+use fs::{Allocate, Changes, FileError, Fs};
+use fuse::{CopyRange, Errno, Ino, Result, WriteOptions};
 
 use super::MountedFs;
 use crate::{

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use fs::{Fs, internal::Changes};
+use fs::{Changes, Fs};
 use fuse::{Caller, Entry, Ino, RenameFlags, Result};
 
 use super::MountedFs;

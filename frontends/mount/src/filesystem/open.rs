@@ -7,14 +7,8 @@
 
 use std::sync::Arc;
 
-use fs::{
-    Fs,
-    internal::{Changes, FileError},
-};
-use fuse::{
-    Entry, Ino, NewNode, OpenFlags, Opened, Result,
-    internal::{can_inspect, current_call},
-};
+use fs::{Changes, FileError, Fs};
+use fuse::{Entry, Ino, NewNode, OpenFlags, Opened, Result, can_inspect, current_call};
 
 use super::{MountedFs, calling_process};
 use crate::{

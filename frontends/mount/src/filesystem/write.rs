@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use fs::{Fs, internal::Changes};
+use fs::{Changes, Fs};
 use fuse::{Allocate, Ino, Process, Result, Whence, WriteOptions};
 
 use super::{MountedFs, open};

@@ -4,11 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use fs::{
-    Fs,
-    internal::{Changes, is_supported_xattr},
+    Changes, Fs, is_supported_xattr,
     permissions::{ACCESS_ACL, DEFAULT_ACL, READ},
 };
-use fuse::{Errno, Ino, Process, Result, XattrMode, internal::LOCK_PROBE_XATTR};
+use fuse::{Errno, Ino, LOCK_PROBE_XATTR, Process, Result, XattrMode};
 
 use super::{MountedFs, calling_process};
 use crate::{

@@ -128,7 +128,7 @@ impl InFlightIo {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let bytes = FileRange::at(from, length);
         let range = bytes.whole_pages(self.page_size);
-        let request = fuse::internal::current_call().map(|call| call.id);
+        let request = fuse::current_call().map(|call| call.id);
         let io = PendingIo { id, request, range, bytes, kind, started: now, deferred: false };
         let key = IoKey { ino, id };
         let earlier = self.requests.lock().insert(key, io);

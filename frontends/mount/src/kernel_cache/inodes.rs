@@ -9,14 +9,14 @@ mod sharing;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use fs::{InodeMap, InodeNo, internal::FileId};
+use fs::{FileId, InodeMap, InodeNo};
 use fuse::Ino;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use world::Time;
 
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     kernel_cache::{
         inodes::{
             aliases::Aliases,
@@ -108,7 +108,7 @@ impl LookupCounts {
         inode.referenced = true;
         if std::mem::replace(&mut inode.generation, generation) != generation {
             inode.has_older_generations =
-                inode.lookups > 0 && !InternalBug::GenerationsShareCount.is_enabled();
+                inode.lookups > 0 && !Bug::GenerationsShareCount.is_enabled();
             inode.aliases = Aliases::None;
             inode.file.reset_min_size();
             inode.sharing = Sharing::default();

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use world::{Time, World};
 
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     convert::{ino_in, ino_out},
     held_writes::HeldWrites,
     kernel_cache::{
@@ -64,7 +64,7 @@ impl Invalidator {
         // Only now have all replies been sent that were computed under the lock.
         self.lookups.with_rights(ino, |rights| rights.was_revoked = true);
         if self.lookups.with(ino, |inode| std::mem::take(&mut inode.has_long_name)) == Some(true)
-            && !InternalBug::RevokedFileKeepsName.is_enabled()
+            && !Bug::RevokedFileKeepsName.is_enabled()
         {
             self.names.lock().revoked_files.insert(ino_in(ino));
         }

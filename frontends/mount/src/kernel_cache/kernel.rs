@@ -9,15 +9,14 @@ use std::{
 };
 
 use async_trait::async_trait;
-use fs::internal::{FileId, ReadPath};
+use fs::{FileId, ReadPath};
 use fuse::{
-    Ino, Invalidation, InvalidationTimeout, Process, SizeHint, StaleName,
-    internal::{Credentials, WalkedInode},
+    Credentials, Ino, Invalidation, InvalidationTimeout, Process, SizeHint, StaleName, WalkedInode,
 };
 use tokio::sync::{oneshot, watch};
 use world::{Time, Wall};
 
-use crate::{bug::InternalBug, lost_locks::RequestSource};
+use crate::{bug::Bug, lost_locks::RequestSource};
 
 pub(crate) type Notifier = Arc<dyn Connection>;
 
@@ -81,7 +80,7 @@ pub(crate) struct Abilities {
 impl Abilities {
     /// The most bytes that the kernel locks, dirties and drops as one.
     pub(crate) fn max_folio_bytes(self) -> u64 {
-        if self.has_large_folios { fuse::internal::MAX_FOLIO_BYTES } else { fuse::page_size() }
+        if self.has_large_folios { fuse::MAX_FOLIO_BYTES } else { fuse::page_size() }
     }
 }
 
@@ -110,7 +109,7 @@ pub(crate) trait Connection: Send + Sync {
         deadline: Time,
     ) -> Result<(), InvalidationTimeout>;
 
-    /// See [`fuse::internal::expire_attributes`].
+    /// See [`fuse::expire_attributes`].
     fn expire_attributes(&self, ino: Ino);
 
     async fn send_size_hint(&self, ino: Ino, size: SizeHint, timeout: Duration);
@@ -123,7 +122,7 @@ pub(crate) trait Connection: Send + Sync {
 
     fn fail_io_if_saturated(&self);
 
-    /// See [`fuse::internal::delays_requests`].
+    /// See [`fuse::delays_requests`].
     fn delays_requests(&self) -> bool;
 
     /// Reaches the size of `file` through a descriptor of `reader`, or else through one of the daemon.
@@ -190,7 +189,7 @@ pub(crate) async fn invalidate_fully(
     timeout: Duration,
 ) {
     while let Err(error) = notifier.invalidate(ino, what.clone(), timeout).await {
-        if InternalBug::TimedOutInvalidationCounts.is_enabled() {
+        if Bug::TimedOutInvalidationCounts.is_enabled() {
             return;
         }
         tracing::error!(%error, "calls on the file wait for the kernel to drop its cached pages");

@@ -22,16 +22,13 @@ use std::{
     time::Duration,
 };
 
-use fs::{
-    InodeNo,
-    internal::{FileId, RemovalStamp},
-};
+use fs::{FileId, InodeNo, RemovalStamp};
 use fuse::{Ino, Kind};
 use smallvec::SmallVec;
 use world::Time;
 
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     convert::kind_out,
     kernel_cache::timing::{CONTENTION_PERIOD, NAME_RETENTION, REPLY_DELAY},
     saved::{SavedDirectory, SavedName},
@@ -368,7 +365,7 @@ impl Names {
         let Some(directory) = self.directories.get(&directory.0) else { return Vec::new() };
         let copy = |(name, record): (&Name, &Record)| (name.clone(), *record);
         let has_removals = stamp.is_none() || stamp != directory.stamp;
-        if has_removals && !InternalBug::RemovalStampIgnored.is_enabled() {
+        if has_removals && !Bug::RemovalStampIgnored.is_enabled() {
             return directory.names.iter().map(copy).collect();
         }
         let suspects = directory.suspects.iter();

@@ -6,7 +6,7 @@ mod verify;
 
 use std::{sync::Arc, time::Duration};
 
-use fs::internal::RemovalStamp;
+use fs::RemovalStamp;
 use fuse::{Attributes, Entry, Ino, Result};
 use parking_lot::Mutex;
 use world::{Time, World};
@@ -179,7 +179,7 @@ impl Replies {
     }
 
     fn locked_stamp(&self, directory: Ino) -> Option<RemovalStamp> {
-        fs::internal::locked_removal_stamp(&self.sessions.fs.read(), ino_in(directory))
+        self.sessions.fs.read().locked_removal_stamp(ino_in(directory))
     }
 
     /// How long the kernel may cache the name.

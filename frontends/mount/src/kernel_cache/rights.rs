@@ -11,13 +11,10 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-use fs::{
-    InodeNo, Kind,
-    internal::{Guard, Subject, guarded},
-};
-use fuse::{Errno, Ino, Invalidation, Process, Result, internal::Credentials};
+use fs::{Guard, InodeNo, Kind, Subject, guarded};
+use fuse::{Credentials, Errno, Ino, Invalidation, Process, Result};
 use parking_lot::Mutex;
-use world::{Time, World, internal::procfs};
+use world::{Time, World, procfs};
 
 use self::rules::{Change, sticky_entry};
 use super::{
@@ -31,7 +28,7 @@ use super::{
     stale_retries::StaleRetries,
 };
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     convert::{ino_in, ino_out},
     sessions::{FileResult, Sessions},
 };
@@ -133,15 +130,14 @@ impl Rights {
     /// count stays above zero for older generations.
     pub(crate) fn release_if_forgotten(&self, ino: Ino, sessions: &Arc<Sessions>) {
         let Some(notifier) = self.kernel.notifier.get().cloned() else { return };
-        let Some(file) = fs::internal::kept_file(&sessions.fs(), ino_in(ino)) else { return };
+        let Some(file) = sessions.fs().kept_file(ino_in(ino)) else { return };
         let (sessions, timeout) = (Arc::clone(sessions), self.kernel.invalidate_timeout);
         self.world.spawn("release removed file", async move {
             let probe = Invalidation::attributes();
             let is_missing = probe.inode_missing();
             invalidate_fully(&notifier, ino, probe, timeout).await;
             if is_missing.load(Ordering::Relaxed) {
-                sessions
-                    .after_held_writes(ino, move |it| fs::internal::release_kept(&it.fs(), file));
+                sessions.after_held_writes(ino, move |it| it.fs().release_kept(file));
             }
         });
     }
@@ -183,8 +179,7 @@ impl Attempt {
     fn objection(&self, subject: &Subject<'_>) -> Option<Objection> {
         let known = self.rights.observe(&subject.file);
         let is_unchecked = self.may_be_unchecked(subject, &known);
-        if !is_unchecked && !self.is_doubtful(subject, &known)
-            || InternalBug::OldOwnerTrusted.is_enabled()
+        if !is_unchecked && !self.is_doubtful(subject, &known) || Bug::OldOwnerTrusted.is_enabled()
         {
             return None;
         }
@@ -252,7 +247,7 @@ impl Attempt {
     /// Whether the kernel has checked the current attributes. Only a refresh of the owner makes that
     /// certain; otherwise another call may have raced with this one.
     fn was_checked(&self, subject: &Subject<'_>, known: &KnownRights) -> bool {
-        if !known.cannot_refresh && !InternalBug::SentOwnerTrusted.is_enabled() {
+        if !known.cannot_refresh && !Bug::SentOwnerTrusted.is_enabled() {
             if self.change.uses_permissions() && known.doubts_under_lock(Fields::OWNER_AND_GROUP) {
                 return false;
             }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use fs::{Fs, InodeNo, internal::FileError};
+use fs::{FileError, Fs, InodeNo};
 use fuse::{Ino, Result};
 use parking_lot::Mutex;
 use world::{Time, World};

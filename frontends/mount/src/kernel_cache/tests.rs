@@ -15,7 +15,7 @@ use blockstore::{Fence, VirtualDisk, testing::MemoryDisk};
 use fs::{Config, Fs, InodeNo, SetAttributes, mkfs};
 use fuse::{ExtraOptions, Options};
 use lockservice::{Locks as _, testing::LocalLocks};
-use world::internal::testing::{sleep, test_world};
+use world::testing::{sleep, test_world};
 
 use self::model::Model;
 use crate::{

@@ -31,10 +31,7 @@ impl MappedWrite {
     async fn run(&self) -> FsResult<()> {
         let ino = ino_in(self.ino);
         match self.sync {
-            true => {
-                fs::internal::write_mapped_durably(&self.fs, ino, self.offset, self.bytes.clone())
-                    .await
-            }
+            true => self.fs.write_mapped_durably(ino, self.offset, self.bytes.clone()).await,
             false => self.fs.write_mapped(ino, self.offset, self.bytes.clone()).await,
         }
     }

@@ -2,7 +2,7 @@
 
 use std::{io::ErrorKind, time::Duration};
 
-use world::internal::testing::{sleep, test_world, virtual_time};
+use world::testing::{sleep, test_world, virtual_time};
 
 use super::*;
 

@@ -4,8 +4,7 @@
 use std::sync::Arc;
 
 use fs::{
-    Attributes,
-    internal::FileError,
+    Attributes, FileError,
     permissions::{ACCESS_ACL, DEFAULT_ACL, SEARCH, WRITE},
 };
 

@@ -4,8 +4,7 @@
 //! anyway. Any other user may be in any set of groups.
 
 use fs::{
-    Attributes,
-    internal::{SETGID, STICKY},
+    Attributes, SETGID, STICKY,
     permissions::{ACCESS_ACL, DEFAULT_ACL, SEARCH, User},
 };
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use fs::internal::FileError;
+use fs::FileError;
 
 use super::{Bucket, store::Target};
 use crate::{

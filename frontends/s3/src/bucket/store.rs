@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use fs::{
-    EntryChange,
-    internal::{FileError, FileId},
+    EntryChange, FileError, FileId,
     permissions::{SEARCH, WRITE},
 };
 

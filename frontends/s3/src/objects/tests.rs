@@ -19,7 +19,7 @@ use http::HeaderMap;
 use lockservice::{Clerk, Locks as _, testing::LocalLocks};
 use s3s::{Body, HttpResponse, S3Request, dto::StreamingBlob};
 use tokio::sync::mpsc;
-use world::{World, internal::testing::test_world};
+use world::{World, testing::test_world};
 
 use super::{Objects, Options};
 use crate::{

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use async_trait::async_trait;
 use s3s::auth::SecretKey;
 use tokio::sync::Notify;
-use world::{Time, World, internal::background, watch};
+use world::{Time, World, background, watch};
 
 use crate::Identity;
 
@@ -35,7 +35,6 @@ impl Credential {
 
 /// Why the keys cannot be read.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub enum KeyError {
     /// The cluster does not answer.
     Unreachable(String),

@@ -14,7 +14,7 @@ use std::{
 };
 
 use client::failure::{Kind, OrFail as _, Outcome};
-use fs::internal::ListedSnapshot;
+use fs::ListedSnapshot;
 use rustix::{
     fs::{AtFlags, unlinkat},
     io::Errno,

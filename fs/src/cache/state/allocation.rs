@@ -20,7 +20,7 @@ use blockstore::{PAGE, SECTOR};
 use bytes::Bytes;
 
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     cache::state::{
         Cache,
         allocation_map::{AllocationMap, CachedMap, ENTRY_BYTES, MAX_ENTRIES},
@@ -132,7 +132,7 @@ impl CachedInode {
     /// Whether `page` is not known to be a hole on disk.
     pub(crate) fn may_have_data(&self, page: u64) -> bool {
         // These bugs leave other files' bytes in holes, and are detected only by reading there.
-        if bug::is_enabled(Bug::ReuseUndiscarded) || bug::is_enabled(Bug::SkipMark) {
+        if Bug::ReuseUndiscarded.is_enabled() || Bug::SkipMark.is_enabled() {
             return true;
         }
         self.next_allocated(page).is_some_and(|range| range.contains(&page))

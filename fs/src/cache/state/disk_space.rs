@@ -13,7 +13,7 @@ use super::{
     entry::CachedInode,
     file_pages::disk_ranges,
 };
-use crate::{bug::InternalBug, layout::geometry::first_class, space_grant::state::BlockCopies};
+use crate::{bug::Bug, layout::geometry::first_class, space_grant::state::BlockCopies};
 
 const BLOCK_PAGES: u64 = BLOCK / PAGE;
 
@@ -134,7 +134,7 @@ impl CachedInode {
             if self.stored_at(unit).is_some_and(|at| shared.is_known(at)) { 0 } else { BLOCK }
         } else if self.is_stored(unit) {
             0
-        } else if InternalBug::ChargePages.is_enabled() {
+        } else if Bug::ChargePages.is_enabled() {
             PAGE
         } else {
             (unit.end - unit.start) * PAGE

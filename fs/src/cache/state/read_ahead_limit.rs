@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use blockstore::{PAGE, internal::Flow};
+use blockstore::{Flow, PAGE};
 use world::Time;
 
 use crate::layout::geometry::InodeNo;

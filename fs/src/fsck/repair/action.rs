@@ -8,7 +8,6 @@ use crate::layout::{features::Features, geometry::InodeNo};
 
 /// One change of a repair.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 #[expect(missing_docs, reason = "the `Display` text describes each variant")]
 pub enum Action {
     ClearJournal { slot: u32 },

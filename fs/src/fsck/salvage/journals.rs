@@ -18,7 +18,7 @@ use lockservice::{Grant, Name, SessionId};
 use world::World;
 
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     disk::{cache_token, slots},
     error::Error,
     features,
@@ -40,7 +40,6 @@ const SPACE_BITMAP_BYTES: u64 = 64 * PAGE;
 
 /// A journal that had records.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct ReplayedJournal {
     /// The journal's slot.
     pub slot: u32,
@@ -54,7 +53,6 @@ pub struct ReplayedJournal {
 
 /// The result of [`replay_all_journals`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct Journals {
     /// The journals that had records.
     pub journals: Vec<ReplayedJournal>,
@@ -110,7 +108,7 @@ pub async fn replay_all_journals(
 ///
 /// # Errors
 /// As for [`replay_all_journals`].
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn replay_all_journals_without(
     world: &World,
     disk: &Arc<dyn VirtualDisk>,
@@ -118,7 +116,7 @@ pub async fn replay_all_journals_without(
 ) -> Result<Journals, Error> {
     features::check_supported(features::read(disk).await?, true)?;
     // Uncommitted overwrites and lost blocks have changed files without their inodes.
-    if !bug::is_enabled(Bug::SalvageKeepsCacheToken) {
+    if !Bug::SalvageKeepsCacheToken.is_enabled() {
         cache_token::renew(world, &**disk).await?;
     }
     let found: Vec<_> = stream::iter(0..slots::count(&**disk).await?)

@@ -30,7 +30,7 @@ const INODES_PER_READ: u32 = 2048;
 ///
 /// # Errors
 /// If the volume has no file system, or the disk fails.
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn find_incomplete_files(
     disk: &Arc<dyn VirtualDisk>,
     lost: &[Range<u64>],

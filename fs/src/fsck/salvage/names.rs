@@ -63,7 +63,7 @@ pub async fn find_files<L: Ord + Copy>(
 ///
 /// # Errors
 /// If the volume has no file system, or the disk fails.
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn find_files_with_pages(
     disk: &Arc<dyn VirtualDisk>,
     pages: &BTreeSet<Offset>,
@@ -77,7 +77,7 @@ pub async fn find_files_with_pages(
 ///
 /// # Errors
 /// If the volume has no file system, or the disk fails.
-#[world::internal::compile_once]
+#[world::compile_once]
 pub async fn find_damaged_paths(
     disk: &Arc<dyn VirtualDisk>,
     report: &Report,

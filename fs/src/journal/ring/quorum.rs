@@ -8,7 +8,7 @@ use std::{pin::pin, sync::Arc};
 use blockstore::quorum::{Batch, JournalStore, MIN_REPLICAS, Quorum, QuorumJournal, ReplicaSet};
 use futures_util::future::{Either, FutureExt as _, select};
 use tokio::sync::oneshot;
-use world::{Time, World, internal::Budget};
+use world::{Budget, Time, World};
 
 use super::Journal;
 use crate::{

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use lockservice::{Grant, Name, Span};
 
 use crate::{
-    bug::{self, Bug, InternalBug},
+    bug::Bug,
     layout::{inline::Inline, record::Lsn},
 };
 
@@ -129,7 +129,7 @@ impl InlinePages {
 
     fn is_unsettled(&self, from: Offset, to: Offset) -> bool {
         self.unsettled.range(..to).next_back().is_some_and(|(_, end)| *end > from)
-            && !InternalBug::DetachedWriteOvertaken.is_enabled()
+            && !Bug::DetachedWriteOvertaken.is_enabled()
     }
 
     /// Extends [`Self::hold_back`] to all later versions of the pages in `ranges`, and refuses other
@@ -168,7 +168,7 @@ impl InlinePages {
         let replayable: Vec<Offset> =
             self.replayable.extract_if(from..to, |_, _| true).map(|(at, _)| at).collect();
         let record_bytes = replayable.len() as u64 * PAGE_OVERHEAD;
-        if !bug::is_enabled(Bug::KeepInline) {
+        if !Bug::KeepInline.is_enabled() {
             self.cancelled.extend(replayable);
         }
         record_bytes

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use lockservice::{Grant, Name};
 
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     cache::state::Cache,
     journal::state::{JournalState, blocks::JournaledBlock},
     layout::{
@@ -47,7 +47,7 @@ impl JournalState {
     /// Turns all uncommitted changes into the record that will start at `lsn`.
     pub(crate) fn take_record(&mut self, cache: &mut Cache, lsn: Lsn, grants: &Grants) -> Record {
         assert!(self.renamed.is_empty(), "a record would expose a renamed file without its data");
-        if !InternalBug::LossOmitsRecordInFlight.is_enabled() {
+        if !Bug::LossOmitsRecordInFlight.is_enabled() {
             self.committing.extend(grants.by_lock.keys());
         }
         let inodes = std::mem::take(&mut self.changed_inodes);

@@ -4,7 +4,7 @@ use futures_util::future::join;
 use lockservice::SessionId;
 
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     error::Error,
     layout::{
         geometry::{InodeNo, MAX_JOURNAL_SLOTS, receipt_address},
@@ -111,7 +111,7 @@ impl Sharing {
 
     /// Makes the record from `slot` durable. Returns `false` if a revocation has dropped it instead.
     async fn commit_append(&self, ino: InodeNo, slot: u32) -> Result<bool, Error> {
-        if bug::is_enabled(Bug::AppendUncommitted) {
+        if Bug::AppendUncommitted.is_enabled() {
             return Ok(true);
         }
         self.writeback.write_for_commit(ino).await?;
@@ -134,7 +134,7 @@ impl Sharing {
             let state = self.ctx.state.lock();
             state.open_files.is_referenced(ino) && !state.status.is_closing()
         };
-        if let Some(kernel) = kernel.filter(|_| is_cached && !bug::is_enabled(Bug::AppendUnseen)) {
+        if let Some(kernel) = kernel.filter(|_| is_cached && !Bug::AppendUnseen.is_enabled()) {
             kernel.drop_pages(ino, &|| self.invalidator.cached_size(ino)).await;
         }
         self.ctx.state.lock().served_appends.on_invalidated(slot);

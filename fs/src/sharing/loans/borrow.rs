@@ -7,7 +7,7 @@ use lockservice::{Mode, SessionId, Span, relay::Recipient};
 use prost::Message as _;
 
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     context::Context,
     error::Error,
     handover::state::Phase as HandoverPhase,
@@ -67,7 +67,7 @@ impl Sharing {
         Some(Answer::NotYet)
     }
 
-    #[world::internal::compile_once]
+    #[world::compile_once]
     async fn request_loan(&self, ino: InodeNo, want: Want) -> Option<Answer> {
         let asked = self.ctx.world.clock.now();
         let (request, batch) = {
@@ -105,7 +105,7 @@ impl Sharing {
         }
         self.ctx.world.fault_point("loan: reply received").await;
         let term = Duration::from_micros(term_micros).min(TERM);
-        let until = asked + if bug::is_enabled(Bug::LoanOutlivesTerm) { TERM * 8 } else { term };
+        let until = asked + if Bug::LoanOutlivesTerm.is_enabled() { TERM * 8 } else { term };
         let loans = Vec::from_iter(inodes.into_iter().filter_map(|it| it.into_loan(lender, until)));
         let is_lent = loans.first().is_some_and(|(first, _)| *first == ino);
         let mut begun = Vec::new();
@@ -256,7 +256,7 @@ impl Sharing {
         sequence: u64,
         urgency: Urgency,
     ) -> Result<(), Error> {
-        if !bug::is_enabled(Bug::LenderNotCommitted)
+        if !Bug::LenderNotCommitted.is_enabled()
             && self
                 .call_until_answered(lender, Body::Commit(()), urgency, || Ok(()))
                 .await?

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use lockservice::{SessionId, Span};
 
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     cache::{read::gather, state::entry::Content},
     error::Error,
     layout::{geometry::InodeNo, hash::NameHash, span::inodes_in},
@@ -199,8 +199,7 @@ impl Sharing {
 
     /// Recalls the loans under `span`, on which a gate prevents new ones.
     pub(crate) async fn recall_span(&self, span: Span) {
-        let Some(range) = inodes_in(span).filter(|_| !bug::is_enabled(Bug::ReleaseWhileLent))
-        else {
+        let Some(range) = inodes_in(span).filter(|_| !Bug::ReleaseWhileLent.is_enabled()) else {
             return;
         };
         let lent = self.ctx.state.lock().lent.inodes_in(range);
@@ -255,10 +254,9 @@ impl Sharing {
         );
         let mut answer = pin!(call);
         let now = self.ctx.world.clock.now();
-        let deadline =
-            if bug::is_enabled(Bug::RecallTimeoutEarly) { now + GRACE } else { deadline };
+        let deadline = if Bug::RecallTimeoutEarly.is_enabled() { now + GRACE } else { deadline };
         let is_late = self.ctx.world.until(deadline, &mut answer).await.is_err();
-        let keeps_open = is_late && !bug::is_enabled(Bug::FreeWhileBorrowed);
+        let keeps_open = is_late && !Bug::FreeWhileBorrowed.is_enabled();
         {
             let mut state = self.ctx.state.lock();
             if state.status.is_stopped() {

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use blockstore::internal::Flow;
+use blockstore::Flow;
 use world::Time;
 
 /// The time that the disk should need for all dirty data.

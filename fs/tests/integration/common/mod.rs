@@ -29,7 +29,7 @@ use rand_xoshiro::{
 use tokio::sync::{Semaphore, watch};
 use world::{
     Time, World,
-    internal::testing::{DEADLINE, test_world},
+    testing::{DEADLINE, test_world},
 };
 
 pub(crate) const ROOT: InodeNo = InodeNo::ROOT;

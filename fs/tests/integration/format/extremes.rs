@@ -1,7 +1,7 @@
 //! Arguments at the limits of their types are stored exactly or rejected, and never cause a panic.
 
 use fs::{Caller, InodeNo, Kind, Node, RenameMode, SetAttributes, SetTime, XattrMode};
-use world::{Wall, internal::testing::virtual_time};
+use world::{Wall, testing::virtual_time};
 
 use super::{EINVAL, stored_inode, write_raw};
 use crate::common::{ME, ROOT, Volume, close, errno, two};

@@ -14,7 +14,7 @@ use fs::{
 };
 use lockservice::{Clerk, Locks, Mode, Span, clerk::NoopHolder};
 use tokio::sync::Semaphore;
-use world::internal::testing::{eventually, sleep, virtual_time};
+use world::testing::{eventually, sleep, virtual_time};
 
 use super::{EOPNOTSUPP, crash, raw_disk, read_raw, write_raw};
 use crate::common::{ME, ROOT, Volume, close, errno, two};

@@ -3,7 +3,7 @@
 use fs::{Allocate, InodeFlags, InodeNo, Node, RenameMode, SetAttributes, SetTime, XattrMode};
 use world::{
     Wall,
-    internal::testing::{sleep, virtual_time},
+    testing::{sleep, virtual_time},
 };
 
 use super::{EPERM, crash};

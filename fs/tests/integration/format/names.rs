@@ -2,7 +2,7 @@
 
 use fs::{Attributes, InodeNo, Kind, RenameMode, layout::geometry::SegmentNo};
 use lockservice::{Locks, Mode};
-use world::internal::testing::{eventually, virtual_time};
+use world::testing::{eventually, virtual_time};
 
 use super::{EINVAL, ENOENT, ESTALE, crash, stored_inode};
 use crate::common::{ME, Mount, ROOT, Volume, close, errno, two};

@@ -1,7 +1,7 @@
 //! When the set-group-id bit is cleared for a caller outside the file's group.
 
 use fs::{Caller, InodeFlags, InodeNo, SetAttributes, XattrMode};
-use world::internal::testing::virtual_time;
+use world::testing::virtual_time;
 
 use super::EPERM;
 use crate::common::{Mount, ROOT, Volume, errno};

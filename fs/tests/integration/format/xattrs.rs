@@ -12,7 +12,7 @@ use fs::{
     },
 };
 use tokio::sync::Semaphore;
-use world::internal::testing::virtual_time;
+use world::testing::virtual_time;
 
 use super::{ENOSPC, crash, raw_disk, stored_inode, write_raw};
 use crate::common::{ME, Mount, ROOT, Volume, close, errno, two};

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use fs::{InodeNo, mkfs};
 use lockservice::Locks as _;
 use wire::{ClusterId, Identity, NodeId, Role};
-use world::{Address, internal::testing::virtual_time};
+use world::{Address, testing::virtual_time};
 
 use super::fill_with_file;
 use crate::common::{Mount, ROOT, Rng, Volume, patient_config};

@@ -1,7 +1,7 @@
 //! Several mounts that draw on one quota.
 
 use futures_util::future::join_all;
-use world::internal::testing::virtual_time;
+use world::testing::virtual_time;
 
 use super::{EDQUOT, append, count, limited, limits, resize, set, touch, usage};
 use crate::common::{Mount, Volume, close, errno, two};

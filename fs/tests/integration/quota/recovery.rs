@@ -14,7 +14,7 @@ use fs::{
 };
 
 use lockservice::Locks as _;
-use world::internal::testing::{timeout, virtual_time};
+use world::testing::{timeout, virtual_time};
 
 use super::{
     EDQUOT, append, count, limited, limits, resize,

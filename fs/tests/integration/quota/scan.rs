@@ -6,7 +6,7 @@ use fs::InodeNo;
 use futures_util::future::join;
 use lockservice::{Locks as _, Mode, Span};
 use tokio::sync::Notify;
-use world::internal::testing::virtual_time;
+use world::testing::virtual_time;
 
 use super::{EDQUOT, EXDEV, append, count, limited, limits, rename, set, touch, usage};
 use crate::common::{Mount, ROOT, Rng, Volume, close, errno, patient_config, two};

@@ -11,7 +11,7 @@ use fs::{
     },
 };
 use lockservice::Locks as _;
-use world::internal::testing::virtual_time;
+use world::testing::virtual_time;
 
 use super::fixture::{Files, Fixture};
 use crate::common::ROOT;

@@ -5,7 +5,7 @@ use fs::{
     layout::geometry::{Extent, ExtentKind, MAX_CLASS, SegmentNo},
     quota::Limits,
 };
-use world::internal::testing::virtual_time;
+use world::testing::virtual_time;
 
 use super::fixture::Fixture;
 use crate::common::errno;

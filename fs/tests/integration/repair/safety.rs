@@ -14,7 +14,7 @@ use fs::{
     salvage::replay_all_journals,
 };
 use lockservice::Locks as _;
-use world::internal::testing::{timeout, virtual_time};
+use world::testing::{timeout, virtual_time};
 
 use super::fixture::{File, Files, Fixture, TIMEOUT, read_files};
 use crate::{

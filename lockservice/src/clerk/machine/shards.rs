@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Batch, Completion, Effect, MAX_BATCH_OPS, Machine, PendingAcquire};
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     clerk::held::HeldLocks,
     protocol::{
         group::{LockGroup, MoveId, Shard},
@@ -60,7 +60,7 @@ impl ShardMap {
 
     /// Whether `shard` serves `span` according to this map.
     pub(super) fn is_served_by(&self, shard: Shard, span: Span) -> bool {
-        bug::is_enabled(Bug::LoserBelieved) || self.view(LockGroup::of(span.start())).1 == shard
+        Bug::LoserBelieved.is_enabled() || self.view(LockGroup::of(span.start())).1 == shard
     }
 
     /// The shard for `group`, or `None` while the group is in transit.

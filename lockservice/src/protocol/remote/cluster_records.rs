@@ -1,7 +1,7 @@
 //! Describes the changes of the registry's records of nodes and keys for the cluster's history. Their
 //! paths are no secret, but their data may be.
 
-use world::internal::notes::Topic;
+use world::notes::Topic;
 
 use crate::protocol::{access::registry::components, message::registry::Op};
 

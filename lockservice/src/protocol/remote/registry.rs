@@ -5,7 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures_util::{StreamExt, stream::BoxStream};
 use tonic::{Request, Response, Status};
-use world::{Time, World, internal::notes::note_change};
+use world::{Time, World, notes::note_change};
 
 use super::cluster_records;
 use crate::protocol::{

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use world::{
     Time,
-    internal::testing::{sleep, test_world, virtual_time},
+    testing::{sleep, test_world, virtual_time},
 };
 
 use super::{Member, Router};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use world::{Time, internal::Backoff};
+use world::{Backoff, Time};
 
 use crate::{
     protocol::error::Error,

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use world::Time;
 
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     protocol::error::Error,
     registry::{CreateOptions, NodeError, NodePath, Registry, Scope},
 };
@@ -19,7 +19,7 @@ pub struct QueueEntry {
 /// The sequence number at the end of an entry's name. Names do not sort by it, because it can outgrow
 /// its ten digits.
 pub(super) fn sequence_of(name: &str) -> u64 {
-    if InternalBug::TenDigitSequence.is_enabled() {
+    if Bug::TenDigitSequence.is_enabled() {
         return name[name.len().saturating_sub(10)..].parse().unwrap_or_default();
     }
     name.rsplit('-').next().and_then(|number| number.parse().ok()).unwrap_or_default()

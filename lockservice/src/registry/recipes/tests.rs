@@ -7,7 +7,7 @@ use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
 use parking_lot::Mutex as Lock;
 use world::{
     Time,
-    internal::testing::{test_world, virtual_time},
+    testing::{test_world, virtual_time},
 };
 
 use super::{

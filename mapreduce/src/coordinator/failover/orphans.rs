@@ -10,10 +10,10 @@ use std::{
     time::Duration,
 };
 
-use world::{Time, World, internal::background};
+use world::{Time, World, background};
 
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     protocol::election::{Election, Orphan},
 };
 
@@ -95,7 +95,7 @@ pub(super) async fn watch<W>(
             tracing::debug!(%error, "cannot delete the submitter records of finished jobs");
         }
         let Some(worker) = worker.upgrade() else { return };
-        if bug::is_enabled(Bug::OrphansLeft) {
+        if Bug::OrphansLeft.is_enabled() {
             continue;
         }
         let (adopted, rescan_soon) = orphans.scan(world.clock.now(), found, world.rng().next_u64());

@@ -9,7 +9,7 @@ use std::{
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use world::{Task, Time, World, internal::background};
+use world::{Task, Time, World, background};
 
 use super::{
     orphans,

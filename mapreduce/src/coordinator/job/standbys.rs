@@ -152,7 +152,7 @@ impl JobDriver {
 mod tests {
     use std::{sync::Arc, time::Duration};
 
-    use world::internal::testing::{test_world, virtual_time};
+    use world::testing::{test_world, virtual_time};
 
     use super::{MAX_LAG_BYTES, Message};
     use crate::{

@@ -7,14 +7,14 @@
 use std::sync::Arc;
 
 use fs::InodeNo;
-pub(crate) use fs::internal::without_lock_prefetch as without_prefetch;
+pub(crate) use fs::without_lock_prefetch as without_prefetch;
 
 use super::Files;
 
 /// Releases the locks of `inodes`. After an error they merely stay.
 pub(crate) async fn release(files: &Arc<dyn Files>, inodes: &[InodeNo]) {
     if let Some(fs) = files.clone().volume()
-        && let Err(error) = fs::internal::release_locks(&fs, inodes).await
+        && let Err(error) = fs.release_locks(inodes).await
     {
         tracing::debug!(%error, "cannot release locks");
     }

@@ -5,8 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use async_trait::async_trait;
 use bytes::Bytes;
 use fs::{
-    Attributes, Fs, InodeNo,
-    internal::{FileError, Handle, Links, Removal, View, escaped_path},
+    Attributes, FileError, Fs, Handle, InodeNo, Links, Removal, View, escaped_path,
     permissions::{READ, SEARCH, User},
 };
 use parking_lot::Mutex;

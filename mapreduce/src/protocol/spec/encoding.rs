@@ -162,9 +162,9 @@ mod tests {
     #[test]
     fn mount_of_a_directory_excludes_version_6_workers() {
         for (root, version) in [("", 0), ("/team", 7)] {
-            let (mut spec, mut mounts) = (JobSpec::default(), crate::internal::Mounts::default());
+            let (mut spec, mut mounts) = (JobSpec::default(), crate::Mounts::default());
             mounts.add("/mnt".to_owned(), root.to_owned());
-            crate::internal::set_mounts(&mut spec, &mounts);
+            spec.set_mounts(&mounts);
             assert_eq!(spec.required_version(), version);
             assert_eq!(JobSpec::decode(&spec.encode()).unwrap(), spec);
         }

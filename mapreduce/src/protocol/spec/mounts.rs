@@ -6,15 +6,6 @@ use crate::{data::input::links::Mounts, error::Error};
 /// The property that holds the mounts as JSON, unless [`JobSpec::mountpoint`] describes them.
 pub(super) const MOUNTS: &str = "plumeria.job.mounts";
 
-/// Makes the links in the input of `spec` mean what they mean in `mounts`.
-pub fn set_mounts(spec: &mut JobSpec, mounts: &Mounts) {
-    mounts.whole_volume().clone_into(&mut spec.mountpoint);
-    if !mounts.is_simple() {
-        let encoded = serde_json::to_string(mounts).expect("the mounts consist of strings");
-        spec.properties.insert(MOUNTS.to_owned(), encoded);
-    }
-}
-
 impl JobSpec {
     pub(crate) fn mounts(&self) -> Result<Mounts, Error> {
         if let Some(encoded) = self.properties.get(MOUNTS) {
@@ -26,5 +17,14 @@ impl JobSpec {
             mounts.add(self.mountpoint.clone(), String::new());
         }
         Ok(mounts)
+    }
+
+    /// Makes the links in the input of `spec` mean what they mean in `mounts`.
+    pub fn set_mounts(&mut self, mounts: &Mounts) {
+        mounts.whole_volume().clone_into(&mut self.mountpoint);
+        if !mounts.is_simple() {
+            let encoded = serde_json::to_string(mounts).expect("the mounts consist of strings");
+            self.properties.insert(MOUNTS.to_owned(), encoded);
+        }
     }
 }

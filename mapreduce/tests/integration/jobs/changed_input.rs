@@ -7,7 +7,7 @@ use bytes::Bytes;
 use fs::{Caller, Fs, InodeNo, Recovery, SetAttributes, mkfs, path};
 use lockservice::{Clerk, Locks as _, testing::LocalLocks};
 use mapreduce::{Cluster, Error, JobSpec, User, Watch};
-use world::{World, internal::testing::virtual_time};
+use world::{World, testing::virtual_time};
 
 use super::{
     harness::{self, Workers, until},

@@ -8,7 +8,7 @@ use std::{
 use mapreduce::{JobSpec, Program, RecordFormat};
 use world::{
     World,
-    internal::testing::virtual_time,
+    testing::virtual_time,
     testing::{FaultyDisk, Operation},
 };
 

@@ -17,7 +17,7 @@ use fs::InodeNo;
 use mapreduce::{Cluster, DirEntry, Error, Files, JobSpec, Stat, Watch, WorkerAddress, run};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
-use world::internal::testing::virtual_time;
+use world::testing::virtual_time;
 
 use super::{
     election::MemoryElection,

@@ -12,7 +12,7 @@ use rand_xoshiro::{
 };
 use world::{
     World,
-    internal::testing::{DEADLINE, test_world},
+    testing::{DEADLINE, test_world},
 };
 
 use super::memory::MemoryFiles;

@@ -3,7 +3,7 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use mapreduce::JobSpec;
-use world::internal::testing::virtual_time;
+use world::testing::virtual_time;
 
 use super::{
     harness::{self, Counts, Workers, check, until},

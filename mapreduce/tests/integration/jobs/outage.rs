@@ -7,7 +7,7 @@ use std::{
 };
 
 use mapreduce::{Cluster, Files, JobInfo, JobRegistry, JobStatus, Phase, Progress, Watch, run};
-use world::internal::testing::virtual_time;
+use world::testing::virtual_time;
 
 use super::{
     election::MemoryElection,

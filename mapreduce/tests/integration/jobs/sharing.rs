@@ -6,7 +6,7 @@ use std::{
 };
 
 use mapreduce::{JobSpec, Watch};
-use world::internal::testing::{DEADLINE, virtual_time};
+use world::testing::{DEADLINE, virtual_time};
 
 use super::{
     harness::{self, Workers, check, until},

@@ -6,7 +6,7 @@ use mapreduce::{
     Cluster, JobRegistry, JobSpec, ShippedFile, Submission, Upload, User, Watch, run,
     streaming_options, upload_path,
 };
-use world::internal::testing::virtual_time;
+use world::testing::virtual_time;
 
 use super::{
     election::MemoryElection,

@@ -8,7 +8,7 @@ use mapreduce::{
 };
 use world::{
     Address,
-    internal::testing::{test_world, virtual_time},
+    testing::{test_world, virtual_time},
 };
 
 use super::{

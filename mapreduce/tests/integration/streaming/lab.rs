@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mapreduce::{JobSpec, Program};
-use world::internal::testing::DEADLINE;
+use world::testing::DEADLINE;
 
 use super::harness::{Sandbox, sorted};
 

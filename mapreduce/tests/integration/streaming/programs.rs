@@ -2,7 +2,7 @@
 
 use std::io::{Cursor, Write as _};
 
-use world::internal::testing::block_until;
+use world::testing::block_until;
 
 use super::harness::{Sandbox, sorted};
 

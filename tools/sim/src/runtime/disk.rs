@@ -537,8 +537,8 @@ fn index_failed(error: &io::Error) -> StoreError {
 
 impl SimIndex {
     fn miss_cache_sometimes(&self) -> Result<(), StoreError> {
-        let is_miss = blockstore::internal::is_cache_only() && self.disk.0.lock().rng.chance(3);
-        if is_miss { Err(blockstore::internal::cache_miss()) } else { Ok(()) }
+        let is_miss = blockstore::is_cache_only() && self.disk.0.lock().rng.chance(3);
+        if is_miss { Err(blockstore::cache_miss()) } else { Ok(()) }
     }
 }
 

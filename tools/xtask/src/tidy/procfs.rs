@@ -13,7 +13,7 @@ pub(super) fn check(file: &Path, text: &str, findings: &mut Vec<String>) {
         && !file.starts_with("tools")
         && file != Path::new(MODULE)
     {
-        findings.push(format!("{}: use `world::internal::procfs` to read /proc", file.display()));
+        findings.push(format!("{}: use `world::procfs` to read /proc", file.display()));
     }
 }
 
@@ -25,6 +25,6 @@ mod tests {
         for file in ["fs/src/a.rs", "fs/tests/a.rs", super::MODULE] {
             super::check(file.as_ref(), r#"read("/proc/stat")"#, &mut findings);
         }
-        assert_eq!(findings, ["fs/src/a.rs: use `world::internal::procfs` to read /proc"]);
+        assert_eq!(findings, ["fs/src/a.rs: use `world::procfs` to read /proc"]);
     }
 }

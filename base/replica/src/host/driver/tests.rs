@@ -6,7 +6,7 @@ use bytes::Bytes;
 use raft::Index;
 use tokio::sync::oneshot;
 use wire::{ClusterId, NodeId};
-use world::internal::testing::{DEADLINE, test_world, virtual_time};
+use world::testing::{DEADLINE, test_world, virtual_time};
 
 use super::Request;
 use crate::{Damaged, GroupConfig, GroupId, Host, Image, LocalMesh, StateMachine};

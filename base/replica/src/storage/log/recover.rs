@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, io, path::Path, sync::Arc};
 use bytes::BytesMut;
 use raft::{Entry, Index};
 use wire::Version;
-use world::{Disk, File, OpenMode, internal::make_durable};
+use world::{Disk, File, OpenMode, make_durable};
 
 use super::{
     GroupMeta, Log, Owner, Recovered, SEGMENT_SIZE, Segment, first_record,
@@ -14,7 +14,7 @@ use super::{
     make_segment, segment_path,
 };
 use crate::{
-    bug::{self, Bug, InternalBug},
+    bug::Bug,
     config::GroupId,
     error::{Error, REBUILD_HINT},
 };
@@ -80,13 +80,13 @@ impl Log {
         let path = segment_path(dir, last);
         let failed = |error: io::Error| Error::file(&path, &error);
         let file = disk.open(&path, OpenMode::Write).map_err(failed)?;
-        if !InternalBug::TrustCachedLog.is_enabled() {
+        if !Bug::TrustCachedLog.is_enabled() {
             make_durable(&*file).map_err(failed)?;
         }
         let (replay, segments, end) = read_segments(disk.as_ref(), dir, owner, &numbers)?;
         erase_tail(&*file, &path, end).map_err(failed)?;
         // A killed process may have renamed a segment or checkpoint without syncing the directory.
-        if !bug::is_enabled(Bug::FoundSegmentUnsynced) {
+        if !Bug::FoundSegmentUnsynced.is_enabled() {
             disk.sync_dir(dir).map_err(|error| Error::file(dir, &error))?;
         }
         let Replay { groups, next_record, version } = replay;
@@ -252,7 +252,7 @@ fn erase_tail(file: &dyn File, path: &Path, end: u64) -> io::Result<()> {
     let mut rest = vec![0; usize::try_from(size.saturating_sub(end)).unwrap_or(0)];
     file.read_exact_at(&mut rest, end)?;
     if let Some(used) = rest.iter().rposition(|byte| *byte != 0)
-        && !bug::is_enabled(Bug::TornEndStays)
+        && !Bug::TornEndStays.is_enabled()
     {
         tracing::info!(
             path = %path.display(),

@@ -17,7 +17,7 @@ use replica::{
 use wire::{ClusterId, Identity, NodeId, Role, ServerHandle, VERSIONS, Versions};
 use world::{
     Address, Time, World,
-    internal::testing::{DEADLINE, sleep, test_world},
+    testing::{DEADLINE, sleep, test_world},
 };
 
 /// Keeps the sum and count of its commands, each of which is one number.

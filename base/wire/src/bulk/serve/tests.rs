@@ -7,7 +7,7 @@ use std::{
 
 use async_trait::async_trait;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use world::internal::testing::{DEADLINE, sleep, test_world, virtual_time};
+use world::testing::{DEADLINE, sleep, test_world, virtual_time};
 
 use super::*;
 use crate::{

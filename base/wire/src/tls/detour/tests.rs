@@ -11,16 +11,16 @@ use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use world::{
     Listener, Net, Stream, Time,
-    internal::testing::{Link, eventually, test_world, virtual_time},
     testing::FakeClock,
+    testing::{Link, eventually, test_world, virtual_time},
 };
 
 use super::*;
 use crate::{
-    ClusterId, Identity, NodeId, Role, ServerHandle,
+    ClusterId, Detour, Identity, NodeId, Role, ServerHandle,
     auth::{Denied, Grant, Principal},
     bulk::{self, Message},
-    internal::{Detour, call_patiently, detours},
+    detours,
     tls::{self, Mode, testing::TestCa},
 };
 
@@ -172,8 +172,7 @@ async fn upload(client: &Machine, server: &Machine, bytes: u64) {
     let (connection, body) = (client.call(server).await, vec![0; 256 << 10]);
     for _ in 0..bytes / body.len() as u64 {
         let deadline = client.world.clock.now() + Duration::from_secs(10);
-        let _ =
-            call_patiently(&connection, Message::new(0, "", body.clone()), deadline, false).await;
+        let _ = connection.call_patiently(Message::new(0, "", body.clone()), deadline, false).await;
     }
 }
 

@@ -13,7 +13,7 @@ use std::{
 
 use client::failure::{Failure, Kind, Outcome};
 use job::paths::{escape, from_uri, to_path};
-use mapreduce::internal::{glob_alternatives, glob_matches};
+use mapreduce::{glob_alternatives, glob_matches};
 use rustix::{
     fs::{CWD, RenameFlags, renameat_with},
     io::Errno,

@@ -1,6 +1,6 @@
 //! All states of up to five machines. The first one leaves.
 
-use blockstore::internal::RoomOfServer;
+use blockstore::RoomOfServer;
 
 use super::*;
 

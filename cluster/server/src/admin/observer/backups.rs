@@ -5,11 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use backup_service::backup_record::{self as record, Chore};
 use client::VolumeRef;
 use futures_util::future::try_join_all;
-use monitor::{
-    BackupAge, BackupFault, Finding,
-    format::time_span,
-    internal::{MAX_SUBJECT_BYTES, Warning},
-};
+use monitor::{BackupAge, BackupFault, Finding, MAX_SUBJECT_BYTES, Warning, format::time_span};
 use nodes::{Catalog, Error};
 
 use crate::shell::quoted;

@@ -2,7 +2,7 @@
 
 use client::format_time;
 use metrics::catalog;
-use monitor::{Report, Role, format, internal::Warning};
+use monitor::{Report, Role, Warning, format};
 
 use super::reports::{Answer, reported};
 

@@ -1,11 +1,8 @@
 //! Lists jobs and renders their pages for the dashboard.
 
-use mapreduce::{
-    JobInfo, JobPages, Peers, WorkerAddress,
-    internal::{ListedJob, finished_jobs, running_jobs},
-};
-use monitor::{ClusterState, Job, Role, internal::Submission};
-use world::{World, internal::user_name};
+use mapreduce::{JobInfo, JobPages, ListedJob, Peers, WorkerAddress, finished_jobs, running_jobs};
+use monitor::{ClusterState, Job, Role, Submission};
+use world::{World, user_name};
 
 /// The number of finished jobs that are listed.
 const RECENT_JOBS: usize = 5;

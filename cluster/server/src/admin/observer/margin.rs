@@ -12,8 +12,7 @@ use blockstore::{
     },
 };
 use monitor::{
-    ClusterState, Conditions, DiskFault, Finding, Machine, Role, Server, SessionState,
-    internal::Margin,
+    ClusterState, Conditions, DiskFault, Finding, Machine, Margin, Role, Server, SessionState,
 };
 
 use replica::NodeReport;

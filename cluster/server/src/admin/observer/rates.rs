@@ -1,7 +1,7 @@
 //! Finds faults that show only as a rate: failed calls and requests, and elections.
 
 use metrics::catalog;
-use monitor::{Report, format, internal::Warning};
+use monitor::{Report, Warning, format};
 
 use super::{
     Contents,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use metrics::catalog;
-use monitor::{Conditions, SessionState, internal::Warning};
+use monitor::{Conditions, SessionState, Warning};
 use runtime::reporting::VERSION;
 
 use super::reports::{Answer, client_name, reported};

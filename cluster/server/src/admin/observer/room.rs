@@ -1,7 +1,7 @@
 //! Reports the backfills that wait for room, and the disk whose loss could not be repaired.
 
-use blockstore::{internal::PausedBackfill, protocol::identity::MapStatus};
-use monitor::{Finding, format, internal::Warning};
+use blockstore::{PausedBackfill, protocol::identity::MapStatus};
+use monitor::{Finding, Warning, format};
 
 const fn is_rebalancing(pause: &PausedBackfill) -> bool {
     !pause.lacks_copies && pause.draining.is_empty()

@@ -1,7 +1,7 @@
 //! Collects the background tasks of a cluster's processes.
 
 use futures_util::future::join_all;
-use monitor::internal::Tasks;
+use monitor::Tasks;
 
 use super::{Observation, Observer, SERVER_TIMEOUT, reports};
 

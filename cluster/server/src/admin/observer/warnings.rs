@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use client::format_time;
 use metrics::catalog;
-use monitor::{Conditions, Report, Server, format, internal::Warning};
+use monitor::{Conditions, Report, Server, Warning, format};
 
 use super::reports::{Answer, client_name, inodes, number, reported, reporting};
 use crate::admin::rows::SessionRow;

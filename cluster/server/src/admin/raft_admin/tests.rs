@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use parking_lot::Mutex;
 use replica::{Follower, GroupReport, Index, NodeReport, Term};
-use world::internal::testing::{test_world, virtual_time};
+use world::testing::{test_world, virtual_time};
 
 use super::*;
 

@@ -150,7 +150,7 @@ async fn update_members_files(world: &World, dir: &NodeDir, moved: &[Peer]) -> O
     }
     let mut changed = false;
     for client in clients {
-        let stored = client::internal::move_stored_coordinators(world, &client, moved).await;
+        let stored = client::move_stored_coordinators(world, &client, moved).await;
         let file = client.members_file.unwrap_or_default();
         changed |= stored.or_fail(Kind::Failed, || format!("cannot write {}", file.display()))?;
     }

@@ -39,7 +39,6 @@ const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A block server of this node.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Disk {
     /// The server's number.
     pub server: ServerId,
@@ -133,8 +132,7 @@ impl<'a> Disks<'a> {
         self.add_with(path, None).await
     }
 
-    /// As [`Self::add`], with the disk's index and journals in `fast`. No part of the API.
-    #[doc(hidden)]
+    /// As [`Self::add`], with the disk's index and journals in `fast`.
     pub async fn add_with(&self, path: &Path, fast: Option<&Path>) -> Outcome<(Disk, bool)> {
         let (path, fast) = (plan::absolute(path)?, fast.map(plan::absolute).transpose()?);
         self.forget_replaced(std::slice::from_ref(&path)).await?;
@@ -191,14 +189,12 @@ impl<'a> Disks<'a> {
         Ok((Disk { server: ServerId(id.0), path }, true))
     }
 
-    /// No part of the API.
-    #[doc(hidden)]
+    /// Where `disk` has its index and its journals. Blocks.
     pub fn fast_half(&self, disk: &Disk) -> FastHalf {
         FastHalf::of(self.world, &self.dir, disk.server, &disk.path)
     }
 
-    /// Has the server of `disk` move its index and journals to `fast`, or back. No part of the API.
-    #[doc(hidden)]
+    /// Has the server of `disk` move its index and journals to `fast`, or back.
     pub async fn set_fast(&self, disk: &Disk, fast: Option<&Path>) -> Outcome {
         let (fast, _lock) = (fast.map(plan::absolute).transpose()?, self.lock().await?);
         if let Some(fast) = &fast {

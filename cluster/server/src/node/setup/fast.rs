@@ -2,16 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use blockstore::{
-    ids::ServerId,
-    internal::{HALF_ENTRIES, half_in, missing_half, recorded_half},
-};
+use blockstore::{HALF_ENTRIES, half_in, ids::ServerId, missing_half, recorded_half};
 use client::{config, failure::Outcome};
 use nodes::NodeDir;
 use wire::{NodeId, auth::Grant};
 use world::World;
 
-/// The index and the journals of one disk. No part of the API.
+/// The index and the journals of one disk.
 pub struct FastHalf {
     /// The directory in the server's configuration.
     pub configured: Option<PathBuf>,

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, net::SocketAddr, path::Path};
 
-use blockstore::internal::recorded_half;
+use blockstore::recorded_half;
 use client::{config, failure::Outcome};
 use nodes::{ClusterSettings, NodeDir, NodeSettings};
 use toml::{Table, Value};

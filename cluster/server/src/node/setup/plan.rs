@@ -27,7 +27,6 @@ const DEFAULT_PORT: u16 = 7400;
 
 /// What the operator says about a machine. A value that is `None` has its default.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct MachineOptions {
     /// The host name or IP address at which other machines reach this one.
     pub advertise: Option<String>,

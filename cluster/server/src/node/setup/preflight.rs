@@ -10,7 +10,7 @@ use std::{
 
 use blockstore::engine::DiskLabel;
 use client::failure::{Failure, Kind, OrFail as _, Outcome};
-use monitor::{format::bytes, internal::Limitation};
+use monitor::{Limitation, format::bytes};
 use nodes::{Machine, NodeDir, NodeSettings};
 use wire::auth::{Grant, GrantKind};
 use world::{Address, Listener, OpenMode, World};

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use object_store::Extensions;
-use world::{World, internal::Backoff};
+use world::{Backoff, World};
 
 use super::{
     causes, describe,

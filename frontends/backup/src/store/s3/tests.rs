@@ -5,7 +5,7 @@ mod server;
 
 use std::time::Duration;
 
-use world::{World, internal::testing::DEADLINE};
+use world::{World, testing::DEADLINE};
 
 use self::server::{Act, Server};
 use crate::store::{Place, Store};

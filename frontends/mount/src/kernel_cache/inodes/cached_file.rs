@@ -12,7 +12,7 @@
 use world::Time;
 
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     kernel_cache::{range::FileRange, timing::REPLY_DELAY},
     saved::{SavedInode, SavedRange},
 };
@@ -158,8 +158,7 @@ impl CachedFile {
             self.raised_from = Some(self.raised_from.map_or(known, |from| from.min(known)));
         }
         let UnappliedSize { size: replied, until, can_lower } = self.unapplied;
-        let may_be_undone =
-            can_lower && now < until && !InternalBug::LateSetattrIgnored.is_enabled();
+        let may_be_undone = can_lower && now < until && !Bug::LateSetattrIgnored.is_enabled();
         self.confirm_size(if may_be_undone { size.min(replied) } else { size });
     }
 
@@ -297,7 +296,7 @@ impl CachedFile {
     /// Returns how much of `size` the kernel may learn now.
     pub(crate) fn announce(&mut self, size: u64) -> u64 {
         self.raise(size);
-        if InternalBug::SizeOverPadding.is_enabled() {
+        if Bug::SizeOverPadding.is_enabled() {
             return size;
         }
         self.invalid.iter().map(|it| it.range.start()).fold(size, u64::min)
@@ -362,8 +361,7 @@ impl CachedFile {
 
     /// Notes that the kernel will fill `padding` with zeros. Refuses if it could then return them.
     pub(crate) fn try_pad(&mut self, id: RangeId, padding: FileRange) -> bool {
-        let is_safe =
-            self.max_size <= padding.start() || InternalBug::PaddingBelowSize.is_enabled();
+        let is_safe = self.max_size <= padding.start() || Bug::PaddingBelowSize.is_enabled();
         if is_safe {
             self.add(id, padding, RangeState::Cached);
         }
@@ -382,8 +380,7 @@ impl CachedFile {
 
     /// Call this before reading both the file's size and the kernel's.
     pub(crate) fn begin_measurement(&mut self, now: Time) {
-        let is_unapplied =
-            now < self.unapplied.until && !InternalBug::WriteAppliedAtOnce.is_enabled();
+        let is_unapplied = now < self.unapplied.until && !Bug::WriteAppliedAtOnce.is_enabled();
         self.announced = if is_unapplied { self.unapplied.size } else { 0 };
     }
 

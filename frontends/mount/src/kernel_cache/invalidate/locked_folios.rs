@@ -5,11 +5,11 @@
 
 use std::{pin::pin, time::Duration};
 
-use fuse::{Ino, Invalidation, internal::MAX_FOLIO_BYTES};
+use fuse::{Ino, Invalidation, MAX_FOLIO_BYTES};
 
 use super::Invalidator;
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     kernel_cache::{
         in_flight::{IoKind, PendingPages},
         kernel::invalidate_fully,
@@ -44,7 +44,7 @@ impl Invalidator {
         let is_read =
             |page| self.in_flight.overlapping(ino, page).iter().any(|io| io.kind == IoKind::Read);
         let mut folio = page;
-        while folio.len() < MAX_FOLIO_BYTES && !InternalBug::WriteLocksOnePage.is_enabled() {
+        while folio.len() < MAX_FOLIO_BYTES && !Bug::WriteLocksOnePage.is_enabled() {
             let block = folio.whole_pages(2 * folio.len());
             let start = if block.start() == folio.start() { folio.end() } else { block.start() };
             let other = FileRange::at(start, page.len());

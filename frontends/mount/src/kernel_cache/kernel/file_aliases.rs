@@ -3,10 +3,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use fuse::{
-    Errno, Result,
-    internal::{Route, WalkedInode},
-};
+use fuse::{Errno, Result, Route, WalkedInode};
 use parking_lot::Mutex;
 use world::World;
 

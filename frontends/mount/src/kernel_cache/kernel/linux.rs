@@ -8,11 +8,10 @@ use std::{
 };
 
 use async_trait::async_trait;
-use fs::internal::FileId;
+use fs::FileId;
 use fuse::{
-    Descriptor, Ino, Invalidation, InvalidationTimeout, Notifier, Process, Session, SizeHint,
-    StaleName,
-    internal::{self, Credentials, OwnCall, WalkedInode, Walkers},
+    Credentials, Descriptor, Ino, Invalidation, InvalidationTimeout, Notifier, OwnCall, Process,
+    Session, SizeHint, StaleName, WalkedInode, Walkers,
 };
 use tokio::sync::{oneshot, watch};
 use world::{Time, Wall, World};
@@ -43,11 +42,11 @@ impl Linux {
         Self {
             world: world.clone(),
             notifier: session.notifier(),
-            walkers: internal::walkers(session),
+            walkers: session.walkers(),
             aliases: FileAliases::default(),
             number: session.connection(),
-            shows_all_callers: internal::can_inspect_all(),
-            has_large_folios: internal::has_large_folios(),
+            shows_all_callers: fuse::can_inspect_all(),
+            has_large_folios: fuse::has_large_folios(),
         }
     }
 }
@@ -64,12 +63,12 @@ impl Connection for Linux {
             can_prune: self.notifier.can_prune(),
             shows_all_callers: self.shows_all_callers,
             has_path: self.walkers.reach_mount(),
-            has_foreign_ids: !internal::has_own_thread_ids(),
+            has_foreign_ids: !fuse::has_own_thread_ids(),
         }
     }
 
     fn can_end_long_lifetimes(&self) -> bool {
-        self.walkers.reach_everything() && internal::can_expire_names(&self.notifier)
+        self.walkers.reach_everything() && self.notifier.can_expire_names()
     }
 
     async fn invalidate(
@@ -95,7 +94,7 @@ impl Connection for Linux {
     }
 
     fn expire_attributes(&self, ino: Ino) {
-        internal::expire_attributes(&self.notifier, ino);
+        self.notifier.expire_attributes(ino);
     }
 
     async fn send_size_hint(&self, ino: Ino, size: SizeHint, timeout: Duration) {
@@ -119,11 +118,11 @@ impl Connection for Linux {
     }
 
     fn delays_requests(&self) -> bool {
-        internal::delays_requests(&self.notifier)
+        self.notifier.delays_requests()
     }
 
     fn size_probe(self: Arc<Self>, reader: Process, file: FileId) -> Box<dyn SizeProbe> {
-        let urgency = internal::begin_urgency(&self.notifier);
+        let urgency = self.notifier.begin_urgency();
         Box::new(Probe {
             linux: self,
             reader,
@@ -181,7 +180,7 @@ struct Probe {
     descriptor: Option<Descriptor>,
     opening: Option<(OwnCall<Descriptor>, AliasGuard)>,
     /// A READ fails if the probe's own requests are late.
-    _urgency: internal::Urgency,
+    _urgency: fuse::Urgency,
 }
 
 impl Probe {

@@ -8,8 +8,7 @@
 use std::{collections::BTreeMap, sync::OnceLock, time::Duration};
 
 use fuse::{
-    Errno, Ino, Result,
-    internal::{WalkedInode, Walker, Walkers, current_call, has_own_thread_ids, thread_of},
+    Errno, Ino, Result, WalkedInode, Walker, Walkers, current_call, has_own_thread_ids, thread_of,
 };
 use parking_lot::Mutex;
 use world::World;

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 
 use super::PageCache;
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     kernel_cache::{kernel::invalidate_fully, range::FileRange},
 };
 
@@ -80,7 +80,7 @@ impl PageCache {
 
     /// Call this when a READ of `pages` has arrived. A later write waits for that READ instead.
     pub(super) async fn wait_for_direct_writes(&self, ino: Ino, pages: FileRange) {
-        if InternalBug::FaultOvertakesWrite.is_enabled() {
+        if Bug::FaultOvertakesWrite.is_enabled() {
             return;
         }
         let mut ends = Vec::new();

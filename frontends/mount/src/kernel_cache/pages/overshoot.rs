@@ -10,7 +10,7 @@ use fuse::{Ino, Process};
 
 use super::{PageCache, size::wait_for_requests};
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     kernel_cache::{kernel::Measurement, range::FileRange, timing::REPLY_DELAY},
 };
 
@@ -30,7 +30,7 @@ impl PageCache {
     /// earlier reads have ended.
     pub(crate) async fn begin_overshoot(&self, ino: Ino) -> Overshooting<'_> {
         let overshooting = Overshooting(self, ino);
-        if InternalBug::ReadsBesideOvershoot.is_enabled()
+        if Bug::ReadsBesideOvershoot.is_enabled()
             || self.lookups.with(ino, |it| it.uses_size && it.file.begin_overshoot()) != Some(true)
         {
             return overshooting;
@@ -59,8 +59,7 @@ impl PageCache {
         let clock = &self.world.clock;
         let began = clock.now();
         while let Some((_, size)) = self.overshoot(ino).filter(|it| it.0 == write) {
-            if InternalBug::OvershootWaitsEnd.is_enabled()
-                && clock.now().since(began).as_secs() >= 3
+            if Bug::OvershootWaitsEnd.is_enabled() && clock.now().since(began).as_secs() >= 3
                 || size.is_some() && Some(probe.measure().await) == size.map(Measurement::Size)
             {
                 self.lookups.with(ino, |inode| inode.file.end_overshoot(write));

@@ -12,7 +12,7 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use super::{PageCache, zeroing::Arrival};
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     convert::{ino_in, ino_out},
     descriptors::{DIRECT, OpenFile},
     kernel_cache::{
@@ -117,7 +117,7 @@ impl PageCache {
     /// With large folios, any READ may be one that a program waits for. Those kernels raise the size
     /// before a write waits for a page, so the READ can wait instead.
     fn has_small_folios(&self) -> bool {
-        !self.kernel.abilities().has_large_folios || InternalBug::LargeFolioReadFails.is_enabled()
+        !self.kernel.abilities().has_large_folios || Bug::LargeFolioReadFails.is_enabled()
     }
 
     /// Reads `range`, and raises the kernel's size until it covers the data. The lock may move during a
@@ -188,7 +188,7 @@ impl PageCache {
         let Some(probe) = probe else { return self.assume_lowered(ino, end) };
         let mut probe = probe.lock().await;
         let size = match probe.measure().await {
-            Measurement::Size(size) if !InternalBug::ShortReadTrusted.is_enabled() => size,
+            Measurement::Size(size) if !Bug::ShortReadTrusted.is_enabled() => size,
             Measurement::Blocked => return,
             _ => return self.assume_lowered(ino, end),
         };
@@ -210,7 +210,7 @@ impl PageCache {
         self.lookups.with(ino, |inode| inode.file.lacks_attributes) == Some(true)
             && self.in_flight.has_one_undisturbed(ino)
             && self.may_be_dirty(ino)
-            && !InternalBug::FaultRefreshesSize.is_enabled()
+            && !Bug::FaultRefreshesSize.is_enabled()
     }
 
     /// As [`PageCache::announce`], for a GETATTR that a lowering READ may be waiting for. If the
@@ -221,7 +221,7 @@ impl PageCache {
         // The kernel discards the reply if its size has changed since the request.
         if let Some(probe) = probe
             && let Measurement::Size(known) = probe.lock().await.measure().await
-            && (size <= known || InternalBug::RefreshRaisesSize.is_enabled())
+            && (size <= known || Bug::RefreshRaisesSize.is_enabled())
         {
             entry.valid_until = self.world.clock.now();
             return;

@@ -7,11 +7,11 @@
 use std::time::Duration;
 
 use fuse::Ino;
-use world::{World, internal::Backoff};
+use world::{Backoff, World};
 
 use super::PageCache;
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     convert::{ino_in, ino_out},
     kernel_cache::{
         in_flight::{InFlightIo, PendingPages, unlocked_page},
@@ -115,7 +115,7 @@ impl PageCache {
                 .cached_size(attributes.ino)
                 .is_some_and(|it| Some(it) < max_size)
         };
-        if Some(size) < max_size && has_shrunk() && !InternalBug::GrowthBeforeZeroing.is_enabled() {
+        if Some(size) < max_size && has_shrunk() && !Bug::GrowthBeforeZeroing.is_enabled() {
             self.delay_growth(ino, size);
         }
     }

@@ -8,7 +8,7 @@ use fuse::{Ino, SizeHint};
 use tokio::sync::RwLock;
 
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     kernel_cache::{
         in_flight::{PendingPages, unlocked_page},
         inodes::LookupCounts,
@@ -42,7 +42,7 @@ impl SizeHints {
         locked: &[PendingPages],
     ) -> Option<u64> {
         let _in_flight = self.in_flight.read().await;
-        let size = size().filter(|_| !InternalBug::NoSizeHint.is_enabled())?;
+        let size = size().filter(|_| !Bug::NoSizeHint.is_enabled())?;
         let bytes = self.lookups.with(ino, |inode| inode.file.announce(size))?;
         let free_page = unlocked_page(bytes, locked, fuse::page_size())?;
         notifier.send_size_hint(ino, SizeHint { bytes, free_page }, CHECK_INTERVAL).await;
@@ -60,7 +60,7 @@ impl SizeHints {
         locked: &[PendingPages],
     ) -> Option<u64> {
         let _in_flight = self.in_flight.read().await;
-        let size = size().filter(|_| !InternalBug::NoSizeHint.is_enabled())?;
+        let size = size().filter(|_| !Bug::NoSizeHint.is_enabled())?;
         let bytes = self.lookups.with(ino, |it| it.file.announce(size))?.max(filled.min(size));
         let page = |locked| unlocked_page(bytes, locked, fuse::page_size());
         let hint = SizeHint { bytes, free_page: page(locked).or_else(|| page(&[]))? };

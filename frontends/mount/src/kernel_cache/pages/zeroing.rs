@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use super::{PageCache, Pages};
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     convert::ino_in,
     kernel_cache::{
         inodes::{
@@ -53,14 +53,13 @@ impl PageCache {
 
     /// Whether a READ that returns `data` may put bytes beyond the kernel's size into a page.
     pub(super) fn exceeds_size(&self, ino: Ino, data: FileRange, arrival: Arrival) -> bool {
-        if data.is_empty() || InternalBug::DataBeyondSize.is_enabled() {
+        if data.is_empty() || Bug::DataBeyondSize.is_enabled() {
             return false;
         }
         let now = self.world.clock.now();
         let bounds = self.lookups.with(ino, |it| (it.file.applied_size(now), it.file.min_size()));
         // A call that waits for the READ's pages still uses the size from before another request's hint.
-        let earlier =
-            if InternalBug::OtherHintTrusted.is_enabled() { u64::MAX } else { arrival.size };
+        let earlier = if Bug::OtherHintTrusted.is_enabled() { u64::MAX } else { arrival.size };
         // A write that is being applied keeps out other extensions, so only write-back can zero its bytes.
         bounds.is_some_and(|(applied, known)| {
             data.end() > known || data.end() > applied.min(earlier) && self.may_be_dirty(ino)
@@ -107,7 +106,7 @@ impl PageCache {
     /// The parts of `gap` that the write which has just arrived may have zeroed in a page with stores.
     fn take_suspect_ranges(&self, ino: Ino, gap: FileRange) -> Vec<FileRange> {
         let is_this_write =
-            |it: &Suspect| (it.holds_lock)() || InternalBug::LockHolderConfused.is_enabled();
+            |it: &Suspect| (it.holds_lock)() || Bug::LockHolderConfused.is_enabled();
         let mut suspects = self.suspects.lock();
         let taken = suspects.extract_if(.., |it| it.ino == ino).filter(is_this_write);
         taken.filter_map(|it| it.data.intersection(gap)).collect()
@@ -124,9 +123,7 @@ impl PageCache {
         let may_be_dirty = self.may_be_dirty(ino);
         let is_due =
             |it: &mut CachedInode| (it.uses_size || may_be_dirty) && it.file.min_size() < size;
-        if self.lookups.with(ino, is_due) != Some(true)
-            || InternalBug::ExtensionFromOldSize.is_enabled()
-        {
+        if self.lookups.with(ino, is_due) != Some(true) || Bug::ExtensionFromOldSize.is_enabled() {
             return false;
         }
         Box::pin(self.hint_size(ino, size, 0)).await;
@@ -150,8 +147,8 @@ impl PageCache {
     /// and may have read that size before a hint raised it.
     pub(crate) async fn drop_gap_before_write(&self, ino: Ino, offset: u64) {
         let gap = self.lookups.with(ino, |inode| inode.file.gap_before_write(offset)).flatten();
-        if let Some(gap) = gap.filter(|_| !InternalBug::ZeroedGapKept.is_enabled()) {
-            if !InternalBug::ZeroedGapWritten.is_enabled() {
+        if let Some(gap) = gap.filter(|_| !Bug::ZeroedGapKept.is_enabled()) {
+            if !Bug::ZeroedGapWritten.is_enabled() {
                 for range in self.take_suspect_ranges(ino, gap) {
                     self.lookups.add_invalid(ino, range, RangeState::Zeroed);
                 }
@@ -163,7 +160,7 @@ impl PageCache {
     /// Call this last before replying to the write-back of pages up to `end`. One that ends within a page
     /// has zeroed the rest. A buffered write may have data there, since it raises the size only afterwards.
     pub(crate) fn note_write_back(&self, ino: Ino, end: u64) {
-        if end.is_multiple_of(page_size()) || InternalBug::ZeroedBytesWritten.is_enabled() {
+        if end.is_multiple_of(page_size()) || Bug::ZeroedBytesWritten.is_enabled() {
             return;
         }
         let kernel = self.kernel.abilities();

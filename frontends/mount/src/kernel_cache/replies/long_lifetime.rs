@@ -16,13 +16,13 @@ impl Replies {
     pub(crate) fn long_lifetime(&self, ino: Ino) -> Option<Duration> {
         let can_end = self.kernel.notifier.get().is_some_and(|it| it.can_end_long_lifetimes())
             && !self.lifetimes.is_suspended();
-        can_end.then(|| fs::internal::cache_limit(&self.sessions.fs.read(), ino_in(ino))).flatten()
+        can_end.then(|| self.sessions.fs.read().cache_limit(ino_in(ino))).flatten()
     }
 
     /// The long lifetime of a name of `file`, which needs the locks of both.
     pub(super) fn long_name_lifetime(&self, directory: Ino, file: Ino) -> Option<Duration> {
         let long = self.long_lifetime(directory)?;
-        fs::internal::cache_limit(&self.sessions.fs.read(), ino_in(file))?;
+        self.sessions.fs.read().cache_limit(ino_in(file))?;
         self.lookups.with(file, |inode| {
             // Beside a write, the kernel takes the name of a reply and discards its new owner.
             let is_safe = inode.is_closed() || !inode.rights.has_changed_elsewhere();
@@ -32,7 +32,7 @@ impl Replies {
     }
 
     /// Extends the `lifetime` of the attributes of a closed file. Only for the replies that
-    /// [`fuse::internal::expire_attributes`] can overtake.
+    /// [`fuse::expire_attributes`] can overtake.
     pub(crate) fn extend_lifetime(&self, entry: &fs::Entry, lifetime: Duration) -> Duration {
         let (ino, now) = (ino_out(entry.attributes.ino), self.world.clock.now());
         let is_useful = !lifetime.is_zero()

@@ -15,7 +15,7 @@ use world::Wall;
 
 use super::Replies;
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     convert::{error_out, ino_out},
     kernel_cache::kernel::{Alias, Notifier},
 };
@@ -45,7 +45,7 @@ impl Replies {
         let Some(kernel) = self.kernel.notifier.get() else { return };
         // A READ that lowers the kernel's size may be waiting for this reply.
         let is_lowering = self.lookups.with(ino, |inode| inode.file.is_lowering) == Some(true);
-        if InternalBug::SentOwnerTrusted.is_enabled()
+        if Bug::SentOwnerTrusted.is_enabled()
             || is_lowering
             || kernel.is_daemon(process)
             || self.lookups.is_reused(ino, file.generation)
@@ -99,9 +99,7 @@ impl Replies {
         let lookup = |fs: Arc<Fs>| async move {
             // Taking the lock would end a loan, and make the kernel discard the pending replies.
             let found = fs.getattr(file.ino).await?;
-            if found.attributes.generation == file.generation
-                && fs::internal::add_reference(&fs, file.ino)
-            {
+            if found.attributes.generation == file.generation && fs.add_reference(file.ino) {
                 return Ok(found);
             }
             fs.lookup_inode(file.ino, Some(file.generation)).await

@@ -3,21 +3,15 @@
 
 use std::{future::pending, sync::Arc, time::Duration};
 
-use fs::{
-    Fs,
-    internal::{FileError, FileId, removal_stamp},
-};
-use fuse::{
-    Attributes, Entry, Errno, Ino, Result, StaleName,
-    internal::{Route, WalkedInode},
-};
+use fs::{FileError, FileId, Fs};
+use fuse::{Attributes, Entry, Errno, Ino, Result, Route, StaleName, WalkedInode};
 use metrics::waits::Cause;
 use tokio::sync::oneshot;
 use world::Wall;
 
 use super::Replies;
 use crate::{
-    bug::InternalBug,
+    bug::Bug,
     convert::{ino_in, ino_out, kind_out},
     kernel_cache::{
         lifetimes::Expiry,
@@ -99,7 +93,7 @@ impl Replies {
 
     /// Compares the names that may have changed with the directory.
     async fn compare(&self, directory: Ino) -> Result<Compared> {
-        let read = |fs: Arc<Fs>| async move { removal_stamp(&fs, ino_in(directory)).await };
+        let read = |fs: Arc<Fs>| async move { fs.removal_stamp(ino_in(directory)).await };
         // An error recurs for the names.
         let stamp = self.sessions.retry(&[], read).await.ok().flatten();
         let records = self.names.lock().to_compare(directory, stamp);
@@ -115,7 +109,7 @@ impl Replies {
             };
             // The generation would need the file's lock. Each request on the file compares it instead.
             let current = found.map(|(ino, kind)| (ino, kind_out(kind)));
-            if current != record.target.entry() && !InternalBug::ChangedNameKept.is_enabled() {
+            if current != record.target.entry() && !Bug::ChangedNameKept.is_enabled() {
                 compared.changed.push((name, record));
             } else {
                 compared.unchanged.push((name, record));
@@ -197,7 +191,7 @@ impl Replies {
         let notifier = self.kernel.notifier.get().cloned()?;
         let is_unused =
             self.lookups.with(ino, |it| it.is_closed() && it.generation == generation)?;
-        if !is_unused || !fs::internal::add_reference(&self.sessions.fs.read(), ino_in(ino)) {
+        if !is_unused || !self.sessions.fs.read().add_reference(ino_in(ino)) {
             return None;
         }
         self.lookups.add(ino, generation);

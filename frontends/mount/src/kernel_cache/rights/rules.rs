@@ -1,14 +1,10 @@
 //! The rules of Linux for who may make a change. These functions are pure.
 
 use fs::{
-    Attributes, InodeFlags, Kind,
-    internal::{SETGID, SETUID, STICKY, Subject, is_granted},
+    Attributes, InodeFlags, Kind, SETGID, SETUID, STICKY, Subject,
     permissions::{READ, User, WRITE},
 };
-use fuse::{
-    Errno, Result, SetAttributes, SetTime,
-    internal::{Capability, Credentials},
-};
+use fuse::{Capability, Credentials, Errno, Result, SetAttributes, SetTime};
 
 use crate::kernel_cache::inodes::known_rights::Fields;
 
@@ -161,7 +157,7 @@ fn check_attributes(
 /// Whether `caller` has the permissions in `wants`, which are for reading or writing.
 pub(crate) fn may_access(caller: &Credentials, file: &Attributes, acl: &[u8], wants: u32) -> bool {
     let user = User { uid: caller.uid, gid: u32::MAX, groups: caller.groups.clone(), umask: 0 };
-    is_granted(&user, file, acl, wants)
+    user.is_granted(file.uid, file.gid, file.mode, acl, wants)
         || caller.has_over(Capability::OverrideMode, file.uid, file.gid)
         || wants == READ && caller.has_over(Capability::ReadAll, file.uid, file.gid)
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use fuse::page_size;
 use tokio::join;
-use world::internal::testing::virtual_time;
+use world::testing::virtual_time;
 
 use super::{
     Machines, after,

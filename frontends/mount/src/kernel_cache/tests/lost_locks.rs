@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use fuse::{FileLock, FileSystem as _, LockKind, Process};
 use futures_util::FutureExt as _;
-use world::internal::testing::virtual_time;
+use world::testing::virtual_time;
 
 use super::Machines;
 

@@ -5,7 +5,7 @@ use fuse::{Errno, FileSystem as _, Ino, OpenFlags, Process, XattrMode};
 use tokio::join;
 use world::{
     Time,
-    internal::testing::{sleep, virtual_time},
+    testing::{sleep, virtual_time},
 };
 
 use super::{Machines, NAME, OWNER, after, model::Stalls, pause};
@@ -142,7 +142,7 @@ async fn equal_stamp_covers_only_names_from_under_the_lock() {
     let it = Machines::with_file(1, false).await;
     let file = it.other.getattr(it.file).await.unwrap().attributes;
     it.other.getattr(InodeNo::ROOT).await.unwrap();
-    let stamp = fs::internal::locked_removal_stamp(&it.other, InodeNo::ROOT);
+    let stamp = it.other.locked_removal_stamp(InodeNo::ROOT);
     let (directory, received) = (Ino::ROOT, Time::ZERO);
     let (target, lease) = (Target::of(&file), SHORT_LIFETIME);
     let reply = Reply { directory, name: NAME, target, received, lease, long: None, stamp };

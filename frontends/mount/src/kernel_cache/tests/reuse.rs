@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use fuse::{FileSystem as _, Found, Ino};
-use world::internal::testing::{eventually, sleep, virtual_time};
+use world::testing::{eventually, sleep, virtual_time};
 
 use super::{Machines, NAME};
 use crate::kernel_cache::timing::REPLY_DELAY;
@@ -14,7 +14,7 @@ async fn with_older_generation() -> Machines {
     let lookups = &it.kernel.mount.lookups;
     let generation = lookups.with(it.kernel.ino, |inode| inode.generation).unwrap();
     it.kernel.mount.forget(it.kernel.ino, 1);
-    assert!(fs::internal::add_reference(&it.kernel.mount.fs(), it.file));
+    assert!(it.kernel.mount.fs().add_reference(it.file));
     lookups.add(it.kernel.ino, generation.wrapping_sub(1));
     let Ok(Found::Entry(entry)) = it.kernel.mount.lookup(Ino::ROOT, NAME).await else { panic!() };
     assert_eq!(entry.attributes.ino, it.kernel.ino);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use fuse::page_size;
 use tokio::join;
-use world::internal::testing::{test_world, virtual_time};
+use world::testing::{test_world, virtual_time};
 
 use super::{Machines, after, folios::LARGE_ORDER, model::Stalls, pause};
 use crate::kernel_cache::kernel::Connection as _;

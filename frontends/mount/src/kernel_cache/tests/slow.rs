@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use fuse::{FileSystem as _, page_size};
 use tokio::join;
-use world::internal::testing::{sleep, virtual_time};
+use world::testing::{sleep, virtual_time};
 
 use super::{Machines, after, model::Stalls, sizes::PROMPT};
 use crate::kernel_cache::timing::{INSTANTIATE_TIMEOUT, MAX_LOWERING_ATTEMPTS};

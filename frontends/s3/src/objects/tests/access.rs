@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use fs::{InodeNo, Node, XattrMode, permissions::ACCESS_ACL};
-use world::internal::testing::virtual_time;
+use world::testing::virtual_time;
 
 use super::{ALICE, BOB, Gateway, MIB, Volume, pattern, user};
 

@@ -2,7 +2,7 @@
 
 use blockstore::{Fence, testing::MemoryDisk};
 use lockservice::{Holder as _, Locks as _};
-use world::internal::testing::virtual_time;
+use world::testing::virtual_time;
 
 use super::{Gateway, MIB, Volume, pattern, start};
 use crate::error::Error;

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use world::internal::testing::virtual_time;
+use world::testing::virtual_time;
 
 use super::{Gateway, Volume};
 use crate::{names::NameCache, node::Node};

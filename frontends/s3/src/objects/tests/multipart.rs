@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::{FutureExt as _, future::join};
-use world::{Wall, internal::testing::virtual_time};
+use world::{Wall, testing::virtual_time};
 
 use super::{BOB, Gateway, MIB, Reply, Volume, pattern, user};
 use crate::cleanup::remove_expired;

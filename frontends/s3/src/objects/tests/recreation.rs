@@ -9,7 +9,7 @@ use rand_xoshiro::{
     SplitMix64,
     rand_core::{Rng as _, SeedableRng as _},
 };
-use world::internal::testing::virtual_time;
+use world::testing::virtual_time;
 
 use super::{ALICE, BOB, Volume, start, user};
 

@@ -1,6 +1,6 @@
 //! `RenameObject`.
 
-use world::internal::testing::virtual_time;
+use world::testing::virtual_time;
 
 use super::{BOB, Gateway, MIB, Reply, Volume, user};
 

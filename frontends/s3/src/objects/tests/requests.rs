@@ -1,6 +1,6 @@
 //! A request does what it says, or is refused.
 
-use world::internal::testing::virtual_time;
+use world::testing::virtual_time;
 
 use super::{MIB, Volume};
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use fs::{SetAttributes, SetTime};
 use futures_util::future::join_all;
 use s3s::Body;
-use world::internal::testing::virtual_time;
+use world::testing::virtual_time;
 
 use super::{MIB, Reply, Volume, pattern};
 

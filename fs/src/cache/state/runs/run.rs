@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use blockstore::PAGE;
 use bytes::Bytes;
-use world::{buffer::Buffer, internal::buffer::at_least};
+use world::{buffer::Buffer, buffer::at_least};
 
 use super::{BufferKey, PAGE_BYTES};
 

@@ -5,16 +5,13 @@ use std::ops::Range;
 
 use blockstore::PAGE;
 use bytes::Bytes;
-use world::internal::buffer::at_least;
+use world::buffer::at_least;
 
 use super::{
     BufferKey, MAX_PAGES, PAGE_BYTES, Runs,
     run::{Run, pack, page_count},
 };
-use crate::{
-    bug::{self, Bug},
-    disk::ZEROS,
-};
+use crate::{bug::Bug, disk::ZEROS};
 
 /// Sequential writes open a run once they have dirtied this much. A sync of less may go through the
 /// journal, and the unused part of an open run would count against that.
@@ -162,7 +159,7 @@ impl Runs {
 
     fn remove_overwritten(&mut self, pages: Range<u64>) {
         let is_inside = |(first, run): (u64, &Run)| first < pages.start && run.dirty.is_none();
-        if !(bug::is_enabled(Bug::KeepWrittenExtent)
+        if !(Bug::KeepWrittenExtent.is_enabled()
             && self.containing(pages.start).is_some_and(is_inside))
         {
             self.remove(pages);

@@ -7,7 +7,7 @@ use blockstore::Offset;
 use lockservice::Span;
 
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     layout::{
         geometry::InodeNo,
         receipt::{AppendId, Receipt},
@@ -77,7 +77,7 @@ impl ServedAppends {
             Some((latest, _)) if *latest > id => return Some(Arrival::Outdated),
             Some((_, None)) => return None,
             Some((latest, Some(outcome)))
-                if *latest == id && !bug::is_enabled(Bug::AppendDuplicate) =>
+                if *latest == id && !Bug::AppendDuplicate.is_enabled() =>
             {
                 return Some(Arrival::Repeated(*outcome));
             }
@@ -114,7 +114,7 @@ impl ServedAppends {
         for applied in self.waiting(ino).filter(|it| is_settled(it.receipt.offset)) {
             applied.stage = ReceiptStage::Journaled;
             receipts.extend(
-                (!bug::is_enabled(Bug::AppendNoReceipt)).then_some((applied.at, applied.receipt)),
+                (!Bug::AppendNoReceipt.is_enabled()).then_some((applied.at, applied.receipt)),
             );
         }
         receipts

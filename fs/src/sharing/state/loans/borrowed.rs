@@ -12,7 +12,7 @@ use lockservice::SessionId;
 use world::Time;
 
 use crate::{
-    bug::{self, Bug},
+    bug::Bug,
     cache::state::entry::Content,
     layout::{
         geometry::InodeNo,
@@ -171,7 +171,7 @@ impl Borrowed {
     pub(crate) fn insert(&mut self, request: RequestId, ino: InodeNo, loan: Loan) -> bool {
         assert!(request <= self.sequence, "a reply to a request that has not begun");
         let is_recalled = self.requests.get(&request).is_none_or(|since| since.contains(&ino));
-        if is_recalled && !bug::is_enabled(Bug::LoanAfterRecall) {
+        if is_recalled && !Bug::LoanAfterRecall.is_enabled() {
             return false;
         }
         if let Some(current) = self.loans.get_mut(&ino) {
@@ -258,7 +258,7 @@ impl Borrowed {
 
     /// The generation of an open file, if it was opened under a loan.
     pub(crate) fn opened_generation(&self, ino: InodeNo) -> Option<u32> {
-        self.opened.get(&ino).copied().filter(|_| !bug::is_enabled(Bug::LoanOfReusedInode))
+        self.opened.get(&ino).copied().filter(|_| !Bug::LoanOfReusedInode.is_enabled())
     }
 }
 

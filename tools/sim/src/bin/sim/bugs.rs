@@ -38,7 +38,7 @@ macro_rules! seeded {
     };
 }
 
-seeded!(sim::targets::raft::Raft, RaftBug::all(), RaftBug::choose);
+seeded!(sim::targets::raft::Raft, raft::Bug::ALL, raft::Bug::choose);
 seeded!(
     sim::targets::locks::Lockservice,
     lockservice::bug::Bug::ALL,
@@ -48,46 +48,6 @@ seeded!(sim::targets::shell::Shell, lockservice::bug::Bug::ALL, lockservice::bug
 seeded!(sim::targets::blocks::Blockstore, blockstore::bug::Bug::ALL, blockstore::bug::Bug::choose);
 seeded!(sim::targets::cluster::Cluster, FileBug::all(), FileBug::choose);
 seeded!(sim::targets::cluster::Files, FileBug::all(), FileBug::choose);
-
-/// A bug of either list of the `raft` crate.
-#[cfg(feature = "seeded-bugs")]
-#[derive(Clone, Copy)]
-enum RaftBug {
-    Exported(raft::Bug),
-    Internal(raft::InternalBug),
-}
-
-#[cfg(feature = "seeded-bugs")]
-impl RaftBug {
-    fn all() -> Vec<Self> {
-        let internal = raft::InternalBug::ALL.iter().copied().map(Self::Internal);
-        raft::Bug::ALL.into_iter().map(Self::Exported).chain(internal).collect()
-    }
-
-    const fn name(self) -> &'static str {
-        match self {
-            Self::Exported(bug) => bug.name(),
-            Self::Internal(bug) => bug.name(),
-        }
-    }
-
-    const fn description(self) -> &'static str {
-        match self {
-            Self::Exported(bug) => bug.description(),
-            Self::Internal(bug) => bug.description(),
-        }
-    }
-
-    fn choose(bug: Option<Self>) {
-        let (exported, internal) = match bug {
-            Some(Self::Exported(bug)) => (Some(bug), None),
-            Some(Self::Internal(bug)) => (None, Some(bug)),
-            None => (None, None),
-        };
-        raft::Bug::choose(exported);
-        raft::InternalBug::choose(internal);
-    }
-}
 
 /// A bug that the simulations of file system clients can catch.
 #[cfg(feature = "seeded-bugs")]

@@ -13,7 +13,7 @@ pub(crate) fn print(out: &mut impl Write) -> io::Result<()> {
         ("lockservice", lockservice::bug::CATALOGUE),
         ("blockstore", blockstore::bug::CATALOGUE),
         ("fs", fs::bug::CATALOGUE),
-        ("mount", mount::internal::SEEDED_BUGS),
+        ("mount", mount::bug::CATALOGUE),
         ("backup", backup::bug::CATALOGUE),
         ("mapreduce", mapreduce::bug::CATALOGUE),
     ] {
@@ -30,8 +30,10 @@ pub(crate) fn print(out: &mut impl Write) -> io::Result<()> {
 
 /// `raft` may not depend on `world`, so its list has a different form.
 fn raft_catalogue() -> Vec<Entry> {
-    let exported = raft::Bug::ALL.map(|bug| (bug.name(), bug.description()));
-    let internal = raft::InternalBug::ALL.iter().map(|bug| (bug.name(), bug.description()));
-    let entry = |(name, description)| Entry { name, description, caught_by: CaughtBy::Simulation };
-    exported.into_iter().chain(internal).map(entry).collect()
+    let entry = |bug: raft::Bug| Entry {
+        name: bug.name(),
+        description: bug.description(),
+        caught_by: CaughtBy::Simulation,
+    };
+    raft::Bug::ALL.map(entry).into()
 }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use world::{Address, Disk, File, Listener, Net, OpenMode, Stream, disk::Space, internal::Budget};
+use world::{Address, Budget, Disk, File, Listener, Net, OpenMode, Stream, disk::Space};
 
 /// Implements [`Disk`] by returning `ErrorKind::Unsupported`.
 pub(crate) struct Unsupported;

@@ -277,10 +277,10 @@ impl Cluster {
         };
         // The two halves lose unsynced data independently, as all simulated files do.
         let fast_half = id.is_multiple_of(2).then(|| PathBuf::from("/data/ssd"));
-        let options = blockstore::internal::EngineOptions {
+        let options = blockstore::EngineOptions {
             fast_half,
             index_cache: None,
-            metadata: fs::internal::METADATA_ADDRESSES,
+            metadata: fs::METADATA_ADDRESSES,
         };
         let check = |policy| DiskCheck::new(ServerId(id), config.dir.clone(), policy);
         let check = machine.disk_policy.map(check);

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use blockstore::{
     ids::{GroupBits, ServerId},
-    internal::directory_of,
     map::Map,
 };
 
@@ -32,7 +31,7 @@ impl OutdatedCopies {
         let running = map.active_servers();
         for chain in view.chains {
             for member in &chain.members {
-                let directory = directory_of(map, member.server);
+                let directory = map.directory_of(member.server);
                 self.directories.insert((chain.group.0, member.server), directory);
             }
             let may_drop = |id: &ServerId| {
@@ -40,7 +39,7 @@ impl OutdatedCopies {
                 chain.equal && !is_member && !chain.spare.contains(id)
             };
             for id in running.iter().map(|(id, _)| *id).filter(may_drop) {
-                if self.directories.remove(&(chain.group.0, id)) != Some(directory_of(map, id)) {
+                if self.directories.remove(&(chain.group.0, id)) != Some(map.directory_of(id)) {
                     continue;
                 }
                 let outcome = self.outcome.get_or_insert(Ok(()));

@@ -8,8 +8,8 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use futures_util::{StreamExt, stream::BoxStream};
 use lockservice::{
-    Error, Grant, Mode, Namespace, SessionId, Span, Transfer, Transferred,
-    internal::{Forfeited, Reports, Resume},
+    Error, Forfeited, Grant, Mode, Namespace, Reports, Resume, SessionId, Span, Transfer,
+    Transferred,
     message::{Assignment, Client, Event, LockOp, LockRows, Opened, Renewal, Seq, SessionRow},
     registry::{Op, OpResults, Query, QueryResults, Revision, Store, WatchBatches, WatchSpec},
     relay::Relay,

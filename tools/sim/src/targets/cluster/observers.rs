@@ -235,10 +235,7 @@ impl VirtualDisk for ObservedDisk {
         self.disk.own_blocks_near(at).await
     }
 
-    fn flow(
-        &self,
-        direction: blockstore::internal::Direction,
-    ) -> Option<blockstore::internal::Flow> {
+    fn flow(&self, direction: blockstore::Direction) -> Option<blockstore::Flow> {
         self.disk.flow(direction)
     }
 

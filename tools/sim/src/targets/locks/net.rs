@@ -9,9 +9,8 @@ use std::{collections::BTreeMap, future::Future, sync::Arc, time::Duration};
 use async_trait::async_trait;
 use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::BoxStream};
 use lockservice::{
-    Error, Grant, LockGroup, MoveId, Name, Namespace, Server, Service, SessionId, Shard, Transfer,
-    Transferred,
-    internal::{Forfeited, Reports, Resume},
+    Error, Forfeited, Grant, LockGroup, MoveId, Name, Namespace, Reports, Resume, Server, Service,
+    SessionId, Shard, Transfer, Transferred,
     message::{
         Assignment, Client, GroupCommand, GroupPart, GroupReply, LockOp, LockRows, LocksToRecover,
         Opened, Renewal, Seq, SessionRow,

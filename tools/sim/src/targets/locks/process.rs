@@ -64,7 +64,7 @@ impl Launcher {
         // The history of the later names has no forfeitures.
         let contended = Span::new(name(false, 0), name(false, NAMES));
         if let Some(span) = contended.filter(|_| self.retention.is_some_and(|it| !it.is_zero())) {
-            lockservice::internal::allow_forfeiture(&clerk, span);
+            clerk.allow_forfeiture(span);
         }
         let client = ClientHandle { clerk: Arc::clone(&clerk), world, cache: mount.cache.clone() };
         self.checker.lock().clients.insert(clerk.session(), client);

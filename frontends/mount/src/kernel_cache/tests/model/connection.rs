@@ -7,10 +7,10 @@ use std::{
 };
 
 use async_trait::async_trait;
-use fs::internal::FileId;
+use fs::FileId;
 use fuse::{
-    Ino, Invalidation, InvalidationTimeout, Process, SetAttributes, SetTime, SizeHint, StaleName,
-    internal::{Credentials, WalkedInode, invalidated_pages},
+    Credentials, Ino, Invalidation, InvalidationTimeout, Process, SetAttributes, SetTime, SizeHint,
+    StaleName, WalkedInode,
 };
 use futures_util::FutureExt as _;
 use tokio::sync::{oneshot, watch};
@@ -57,7 +57,7 @@ impl Connection for Model {
         if stuck > timeout {
             return Err(InvalidationTimeout(ino));
         }
-        if let Some((from, to)) = invalidated_pages(&what).filter(|_| ino == self.ino) {
+        if let Some((from, to)) = what.invalidated_pages().filter(|_| ino == self.ino) {
             // A notification goes on when the mount stops waiting for it.
             let kernel = self.this.upgrade().unwrap();
             let (running, done) = oneshot::channel::<()>();

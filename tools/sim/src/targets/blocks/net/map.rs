@@ -4,9 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use blockstore::{
-    Fence, SpaceRequest,
+    Fence, MapReply, MapRequest, SpaceRequest,
     ids::{Incarnation, ServerId, Volume},
-    internal::{MapReply, MapRequest},
     map::{Change, MapError, MapService, MapView, Publication, ServerInfo, ViewUpdate},
     protocol::{
         empty_disk::{DiskReport, DiskVerdict},

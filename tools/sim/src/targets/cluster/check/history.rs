@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use monitor::internal::Event;
+use monitor::Event;
 
 pub(in crate::targets::cluster) const NAME: &str = "E1 the history has each event once";
 
@@ -26,7 +26,7 @@ pub(in crate::targets::cluster) fn violation(events: &[(u64, Event)]) -> Option<
 
 #[cfg(test)]
 mod tests {
-    use monitor::internal::{Ending, Event, Fault};
+    use monitor::{Ending, Event, Fault};
 
     use super::violation;
 

@@ -14,8 +14,7 @@ use blockstore::{
 };
 use bytes::Bytes;
 use client::{
-    Connector, Error,
-    internal::History,
+    Connector, Error, History,
     restore::{Restore, RestoreRequest, RestoreStart},
 };
 use fs::{Caller, path};

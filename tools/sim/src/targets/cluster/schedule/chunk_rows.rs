@@ -9,8 +9,7 @@ impl Schedule {
     /// Holds at any moment, also while changes await a checkpoint.
     pub(super) fn check_chunk_rows(&mut self) -> Result<(), Error> {
         let violation = self.servers.running().into_iter().find_map(|(id, running)| {
-            let wrong =
-                |(group, _, _)| blockstore::internal::wrong_chunk_rows(&*running.engine, group);
+            let wrong = |(group, _, _)| blockstore::wrong_chunk_rows(&*running.engine, group);
             Some(format!(
                 "server {id}: {}",
                 running.server.serving_groups().into_iter().find_map(wrong)?

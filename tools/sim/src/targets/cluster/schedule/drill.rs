@@ -10,7 +10,7 @@ mod faults;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use backup::{BackupId, testing::MemoryStorage};
-use backup_service::internal::LastBackup;
+use backup_service::LastBackup;
 use client::Connector;
 use world::World;
 

@@ -20,7 +20,7 @@ use client::{
     Connector,
     failure::{Kind, OrFail as _, Outcome},
 };
-use runtime::internal::export::{pause_for_snapshots, sole_writer};
+use runtime::export::{pause_for_snapshots, sole_writer};
 use world::World;
 
 use crate::targets::cluster::{check::backups, observers::Observers};

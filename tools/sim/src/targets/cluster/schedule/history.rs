@@ -3,13 +3,13 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt as _, future::BoxFuture};
-use monitor::internal::{Event, Fault, Look};
-use nodes::{Catalog, internal::EventRing};
+use monitor::{Event, Fault, Look};
+use nodes::{Catalog, EventRing};
 use parking_lot::Mutex;
-use server::internal::{Recorder, read_events};
+use server::{Recorder, read_events};
 use world::{
     World,
-    internal::notes::{Inbox, Topic},
+    notes::{Inbox, Topic},
 };
 
 use super::Schedule;

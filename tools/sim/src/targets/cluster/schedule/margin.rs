@@ -10,7 +10,7 @@ use bytes::Bytes;
 use fs::{Caller, Fs, InodeNo, Lookup};
 use monitor::{Machine, Role};
 use replica::NodeReport;
-use server::internal::margin_of_map;
+use server::margin_of_map;
 
 use super::{RECOVERY_TIMEOUT, Schedule};
 use crate::{

@@ -2,13 +2,8 @@
 
 use std::{future::pending, time::Duration};
 
-use backup::{Backup, Meter, PruneRequest, Repository, internal, testing};
-use backup_service::{
-    create::Options,
-    failure,
-    internal::{Run, Site, restore},
-    restore::Request,
-};
+use backup::{Backup, Meter, PruneRequest, Repository, testing};
+use backup_service::{Run, Site, create::Options, failure, restore, restore::Request};
 use blockstore::{
     changes::Granularity,
     snapshot::{Command, Snapshot, VolumeCommand},
@@ -128,7 +123,7 @@ impl Drill {
         self.verdicts.push((backups::INTACT, violation));
         self.backups.insert(backup.id, (stored.unwrap_or_default(), past.unwrap_or_default()));
         let listing = repository.list().await.map_err(failure)?;
-        let newest = internal::newest(&listing.backups.iter().collect::<Vec<_>>());
+        let newest = backup::newest(&listing.backups.iter().collect::<Vec<_>>());
         let past_of = |backup: &Backup| &self.backups[&backup.id].1;
         let is_newest = newest.is_some_and(|it| past_of(it.backup) == past_of(backup));
         let violation = format!("backup {} of the live data is not the newest", backup.id);
@@ -144,7 +139,7 @@ impl Drill {
         let repository = self.repository();
         let listing = repository.list().await.map_err(failure)?;
         let all: Vec<&Backup> = listing.backups.iter().collect();
-        let Some(newest) = internal::newest(&all) else { return Ok(()) };
+        let Some(newest) = backup::newest(&all) else { return Ok(()) };
         let is_any = overwrite && self.rng.chance(30);
         let backup = if is_any { all[self.rng.pick(all.len())] } else { newest.backup };
         let mut request = Request::new(backup, name);

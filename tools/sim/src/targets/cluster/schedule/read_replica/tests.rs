@@ -81,7 +81,7 @@ fn current_state_has_unsynced_files_and_expires() {
         let (writer, volume) = (connector.connect().await.unwrap(), connector.volume().handle);
         for name in ["/one", "/two"] {
             fs::path::write_file(writer.fs(), name, "x".into(), Caller::default()).await.unwrap();
-            let state = client::internal::CurrentState::open(&connector).await.unwrap();
+            let state = client::CurrentState::open(&connector).await.unwrap();
             let read = Fs::open_snapshot(
                 writer_world.clone(),
                 Arc::clone(&state.disk),

@@ -7,9 +7,6 @@ use std::{
 
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 
-pub use macros::virtual_time;
-
-pub use crate::testing::link::{Link, LinkTraffic};
 use crate::{
     Elapsed, Time, World,
     testing::{

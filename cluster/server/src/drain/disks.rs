@@ -1,4 +1,4 @@
-//! What the command line needs of drains. No part of the API.
+//! Removes and replaces single disks.
 
 use std::{path::Path, time::Duration};
 
