@@ -26,10 +26,10 @@ use crate::{
     disk::{BLOCK, Fence},
     ids::{BlockId, BlockVersion, ChainVersion, Incarnation, Order, ServerId, Volume},
     protocol::{
-        codec,
         link::{Chain, FenceWatermark, Member, ReplicaState},
         message::{BlockContent, Change, DedupRecord, Refusal, Ticket, Tombstone, Write},
         mutation::Mutation,
+        mutation_codec,
     },
     snapshot::Catalog,
 };
@@ -383,7 +383,7 @@ impl Machine {
         }
         self.applied = order;
         self.purges += u64::from(matches!(mutation, Mutation::Purge(_)));
-        let (volume, first, last) = codec::span(mutation);
+        let (volume, first, last) = mutation_codec::span(mutation);
         let span = (first, last);
         // After a snapshot, a discard leaves whiteouts, which have versions.
         let discard =

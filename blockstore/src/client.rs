@@ -59,7 +59,8 @@ use crate::{
     map::{MAIN, MapClient, MapError, ViewUpdate, volume_space},
     protocol::{
         link::Chain,
-        message::{Dial, Freshness, Service, Writer},
+        message::{Freshness, Writer},
+        service::{Dial, Service},
     },
     quorum::JournalStore,
     timing::{DEFAULT_DEADLINE, MAP_FETCH_TIMEOUT, MAP_POLL_TIMEOUT, MAX_BACKOFF},
@@ -427,7 +428,7 @@ impl ClientCore {
 }
 
 #[async_trait]
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
+#[deny(clippy::missing_trait_methods, reason = "the defaults suit only test doubles")]
 impl VirtualDisk for Client {
     async fn read(&self, at: Offset, length: u64) -> Result<Bytes, Error> {
         self.read_with(at, length, Freshness::Strong).await
@@ -481,16 +482,10 @@ impl VirtualDisk for Client {
 
     async fn fence(&self, dead: Fence) -> Result<(), Error> {
         let core = &self.core;
-        match core.map.fence_and_flush(dead, core.deadline()).await {
-            Ok(true) => Ok(()),
-            // Other sessions will now see the dead session's unflushed writes, and no client can
-            // replay them.
-            Ok(false) => core.flush_all().await,
-            Err(error) => {
-                tracing::warn!(session = dead.0, %error, "cannot fence the session yet");
-                Err(Error::Unreachable)
-            }
-        }
+        core.map.fence(dead, core.deadline()).await.map_err(|error| {
+            tracing::warn!(session = dead.0, %error, "cannot fence the session yet");
+            Error::Unreachable
+        })
     }
 
     async fn space(&self) -> Result<Space, Error> {
@@ -512,7 +507,6 @@ impl VirtualDisk for Client {
     }
 
     async fn own_blocks_near(&self, at: Offset) -> Vec<Offset> {
-        // Servers before 0.6 refuse the question.
         let own = self.stored_blocks(at.0 / crate::disk::CHUNK, true).await.unwrap_or_default();
         let blocks = own
             .iter()

@@ -189,9 +189,7 @@ pub trait VirtualDisk: Send + Sync {
     async fn reserve(&self, ask: SpaceRequest) -> Result<u64, Error>;
 
     /// Whether the volume has a snapshot. An overwrite may then need new space.
-    async fn has_snapshots(&self) -> Result<bool, Error> {
-        Ok(false)
-    }
+    async fn has_snapshots(&self) -> Result<bool, Error>;
 
     /// The blocks in the chunk of `at` that are known to have data that no snapshot
     /// or clone keeps, so that changing them takes no space.

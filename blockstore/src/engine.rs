@@ -312,7 +312,7 @@ impl EngineCore {
     }
 }
 
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
+#[deny(clippy::missing_trait_methods, reason = "the defaults suit only test doubles")]
 impl Store for Engine {
     fn apply(
         &self,

@@ -14,6 +14,7 @@ use self::extended::{
     extended_replies, extended_reply, extended_request, extended_requests, journal_segment,
     journal_segments,
 };
+use crate::protocol::request::MemberRequest;
 use crate::{
     disk::{Fence, Space, SpaceRequest},
     engine::{
@@ -32,7 +33,8 @@ use crate::{
         bulk::{decode_reply, decode_request, encode_reply, encode_request},
         chain_record::ChainRecord,
         link::{KnownVersions, Registration, RestartState},
-        message::{Reply, Request, checksum},
+        message::checksum,
+        request::{Reply, Request},
     },
     scrub, snapshot,
     volume_usage::VolumeUsage,
@@ -130,7 +132,7 @@ fn request(input: &[u8]) -> Option<()> {
 }
 
 fn requests() -> Vec<Vec<u8>> {
-    let flush = Request::Flush { groups: vec![(Group(1), ChainVersion(1))] };
+    let flush = Request::Member(MemberRequest::Flush { groups: vec![(Group(1), ChainVersion(1))] });
     [flush, Request::Status].iter().map(encode_request).map(bulk_sample).collect()
 }
 

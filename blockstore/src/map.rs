@@ -20,7 +20,8 @@ mod weights;
 mod tests;
 
 pub use api::{
-    Change, MapError, MapService, MapView, Publication, ServerInfo, ServerState, ViewUpdate,
+    Change, MapError, MapReply, MapRequest, MapService, MapView, Publication, ServerInfo,
+    ServerState, ViewUpdate,
 };
 pub use capacity::volume_space;
 pub use client::MapClient;

@@ -1,9 +1,9 @@
 //! The messages of the block store, and the traits that carry them.
 //!
-//! - [`message`]: requests from clients to block servers, and between the members of a chain.
-//! - [`extended`]: the requests to block servers that version 5 added.
-//! - `request` and `mutation`: the typed form of both, which clients and block servers use.
-//! - `codec`: the translation between the typed form and those messages.
+//! - [`request`]: requests from clients to block servers, and between the members of a chain.
+//! - [`message`], [`mutation`] and [`journal`]: their parts.
+//! - `mutation_codec`: barriers and purges as changes of reserved volumes.
+//! - [`service`]: the traits of a block server.
 //! - [`bulk`]: the transport for the messages, over `wire::bulk` or within one process.
 //! - [`link`]: requests from block servers to the volume map.
 //! - [`identity`]: the evidence that ties a block server's data to one volume map.
@@ -20,21 +20,21 @@
 pub mod bulk;
 pub(crate) mod chain_record;
 mod chains;
-pub(crate) mod codec;
 pub mod empty_disk;
 mod four_sums;
 pub mod identity;
 pub mod inventory;
+pub mod journal;
 pub(crate) mod journal_loss;
 pub mod link;
 pub(crate) mod machines;
 pub(crate) mod map_file;
 pub(crate) mod margins;
 pub mod message;
-pub(crate) mod mutation;
-pub(crate) mod request;
+pub mod mutation;
+pub(crate) mod mutation_codec;
+pub mod request;
 pub(crate) mod rollback;
 pub(crate) mod room;
+pub mod service;
 pub(crate) mod settings;
-
-pub use message::extended;

@@ -52,7 +52,7 @@ impl ReplicaSet {
 
     /// The number of replicas that includes one of every write quorum.
     #[must_use]
-    pub const fn read_quorum(&self) -> usize {
+    pub(crate) const fn read_quorum(&self) -> usize {
         self.servers.len() + 1 - self.write_quorum()
     }
 }
@@ -93,9 +93,7 @@ pub trait JournalStore: Send + Sync {
     async fn seal(&self, set: &ReplicaSet) -> Result<Vec<Batch>, Error>;
 
     /// Whether a running server has a replica of `set`, whose session is fenced.
-    async fn has_replica(&self, _set: &ReplicaSet) -> Result<bool, Error> {
-        Ok(true)
-    }
+    async fn has_replica(&self, set: &ReplicaSet) -> Result<bool, Error>;
 
     /// Deletes the replicas of `set` in the background. Servers delete what
     /// is left some time after the session has ended.

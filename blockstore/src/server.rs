@@ -25,10 +25,10 @@ use crate::{
     disk::Fence,
     ids::{ChainVersion, Group, Incarnation, ServerId, Volume},
     protocol::{
-        codec,
-        extended::{ExtendedReply, ExtendedRequest},
         link::{LinkError, MapLink},
-        message::{Dial, Refusal, Reply, Request, ServerStatus, Service, Unanswered},
+        message::{Refusal, ServerStatus},
+        request::{Read, Reply, Request},
+        service::{Dial, LocalService, Service, Unanswered},
     },
     snapshot::readers::BytesByVolume,
     store::{HashRange, ReadResult, Store, StoreError, Verify, space::Exclusive},
@@ -273,28 +273,17 @@ impl Drop for Server {
 }
 
 #[async_trait]
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Service for Server {
     async fn call(&self, request: Request, deadline: Time) -> Result<Reply, Unanswered> {
-        let request = codec::decode_request(request);
-        Ok(codec::encode_reply(self.core.answer(request, Verify::AllPages, deadline).await))
+        Ok(self.core.answer(request, Verify::AllPages, deadline).await)
     }
 
-    async fn read_unverified(&self, read: Request, deadline: Time) -> Result<Reply, Unanswered> {
-        let read = codec::decode_request(read);
-        Ok(codec::encode_reply(self.core.answer(read, Verify::ChangedPages, deadline).await))
+    async fn read_unverified(&self, read: Read, deadline: Time) -> Result<Reply, Unanswered> {
+        Ok(self.core.answer(Request::Read(read), Verify::ChangedPages, deadline).await)
     }
+}
 
-    async fn call_extended(
-        &self,
-        request: ExtendedRequest,
-        deadline: Time,
-    ) -> Result<ExtendedReply, Unanswered> {
-        let request = codec::decode_extended_request(request);
-        let reply = self.core.answer(request, Verify::AllPages, deadline).await;
-        Ok(codec::encode_extended_reply(reply))
-    }
-
+impl LocalService for Server {
     fn is_fenced(&self, session: Fence) -> bool {
         self.core.fences.contains(session)
     }

@@ -28,10 +28,9 @@ use std::{collections::BTreeMap, ops::Range};
 
 pub use commands::{Command, MAX_SNAPSHOTS, check_name};
 pub(crate) use differences::EpochSet;
-pub(crate) use family::{Family, SPARE_EPOCHS_VERSION};
+pub(crate) use family::Family;
 pub(crate) use lineage::Lineage;
 pub use published::published_name;
-pub(crate) use schedule::QUARTER_HOURLY_VERSION;
 pub use schedule::{Period, Schedule, Series};
 pub use volumes::{MAX_VOLUMES, NamedVolume, VolumeCommand};
 pub use wire::rights::MAIN_VOLUME;
@@ -48,8 +47,8 @@ pub struct Catalog {
     revision: u32,
     /// The version of the map that made the last change.
     pub(crate) changed: u64,
-    /// Incremented whenever the end of a view may leave unread blocks anywhere in the volume. Only
-    /// block servers before version 9 use it.
+    /// Incremented whenever the end of a view may leave unread blocks anywhere in the volume. It is
+    /// part of the stored state, and has no reader.
     removals: u64,
     /// Each base that has had a snapshot or a branch, and each branch.
     volumes: BTreeMap<Volume, History>,

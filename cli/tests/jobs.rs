@@ -2,6 +2,8 @@
 #![expect(clippy::disallowed_methods, reason = "the tests inspect real files")]
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+#[path = "jobs/documented_api.rs"]
+mod documented_api;
 #[path = "support/examples.rs"]
 mod examples;
 #[path = "jobs/first_job.rs"]

@@ -13,7 +13,6 @@ use blockstore::{
 use crate::{
     connect::Connector,
     error::{Context as _, Error},
-    history::History,
     restore_mark, volume,
     volume_ref::VolumeRef,
 };
@@ -132,15 +131,6 @@ impl Connector {
         let changed = changed_blocks(&disk, &self.volume, Some(from.handle), to.handle).await?;
         let compared = fs::diff::compare(&*before, &*after, &changed).await;
         compared.or_failed("cannot compare the snapshots")
-    }
-
-    /// A text that identifies `snapshot` among those of all clusters. It changes with an accepted loss
-    /// or a disaster recovery, which may have changed the snapshot's content.
-    ///
-    /// # Errors
-    /// If no coordinator answers.
-    pub async fn snapshot_identity(&self, snapshot: &Snapshot) -> Result<String, Error> {
-        Ok(History::read(self).await?.identify(snapshot))
     }
 
     /// Opens the volume's disk for reading, without a session.

@@ -6,9 +6,9 @@ use blockstore::{
     Fence, VirtualDisk,
     client::{Client, ClientConfig},
     map::MapClient,
-    protocol::message::Dial,
+    protocol::service::Dial,
 };
-use lockservice::{Clerk, RecoveryClass, Service, SessionId, clerk};
+use lockservice::{Clerk, Service, SessionId, clerk};
 use world::{Time, World};
 
 use crate::error::{Context as _, Error};
@@ -53,20 +53,11 @@ impl Cluster {
         world: &World,
         config: clerk::Config,
     ) -> Result<Arc<Clerk>, Error> {
-        Ok(self.open_once(world, config, RecoveryClass::Unrestricted).await?.0)
-    }
-
-    /// See [`Clerk::open_in_class`] for the recovery class.
-    async fn open_once(
-        &self,
-        world: &World,
-        config: clerk::Config,
-        class: RecoveryClass,
-    ) -> Result<(Arc<Clerk>, RecoveryClass), Error> {
         let factory = Arc::clone(&self.renewal_locks);
         let renewal_locks = move |world: &World| factory(world);
         let locks = Arc::clone(&self.locks);
-        let opened = Clerk::open_in_class(world.clone(), locks, config, class, renewal_locks).await;
+        let opened =
+            Clerk::open_with_renewal_service(world.clone(), locks, config, renewal_locks).await;
         match opened {
             Err(error @ lockservice::Error::Denied(_)) => Err(Error::Refused(error.to_string())),
             opened => opened.or_unreachable("cannot open a session with the lock service"),
@@ -84,19 +75,9 @@ impl Cluster {
         config: clerk::Config,
         deadline: Time,
     ) -> Result<Arc<Clerk>, Error> {
-        Ok(self.open_with_retries(world, config, RecoveryClass::Unrestricted, deadline).await?.0)
-    }
-
-    pub(crate) async fn open_with_retries(
-        &self,
-        world: &World,
-        config: clerk::Config,
-        class: RecoveryClass,
-        deadline: Time,
-    ) -> Result<(Arc<Clerk>, RecoveryClass), Error> {
         let attempts = async {
             loop {
-                match self.open_once(world, config.clone(), class).await {
+                match self.open_session(world, config.clone()).await {
                     Err(Error::Unreachable { source, .. })
                         if source.downcast_ref() == Some(&lockservice::Error::Unreachable) => {}
                     result => return result,

@@ -128,7 +128,7 @@ pub struct Cache {
     #[serde(with = "duration")]
     pub data_after: Duration,
     /// Whether mounts read each other's fresh changes from memory. Default: `true`. The default is
-    /// not written, because version 4 refuses unknown keys.
+    /// not written.
     #[serde(skip_serializing_if = "Clone::clone")]
     pub loans: bool,
     /// Where syncs commit the journal. Default: `"2of3"`, which is not written either.

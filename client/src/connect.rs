@@ -8,7 +8,6 @@ use std::{
 use blockstore::{
     Fence, VirtualDisk,
     client::{Client, ClientConfig},
-    protocol::identity::MapStatus,
     quorum::Quorum,
     snapshot::{Catalog, Command, MAIN_VOLUME, VolumeCommand},
 };
@@ -17,7 +16,7 @@ use fs::{
     layout::geometry::{LOCK_INODES, LOCK_VOLUME},
     mkfs::Root,
 };
-use lockservice::{Clerk, Locks as _, Mode, Name, RecoveryClass, Span, clerk, message::Kind};
+use lockservice::{Clerk, Locks as _, Mode, Name, Span, clerk, message::Kind};
 use wire::rights::Access;
 use world::{Task, Time, World};
 
@@ -221,14 +220,15 @@ impl Connector {
         self.volume.require_file_system()?;
         self.require_access(Access::ReadOnly)?;
         let (world, map) = (&self.world, &self.cluster.map);
-        let (clerk, quorum) = abort_if_suspended(world, map, self.open_mount_session()).await?;
+        let open = self.open_session(self.config.session.clone());
+        let clerk = abort_if_suspended(world, map, open).await?;
         let (disk, deadline) = abort_if_suspended(world, map, self.open_volume(&clerk)).await?;
         let fs = Fs::new(world.clone(), disk.clone(), clerk.clone(), self.config.fs.clone());
         fs.show_snapshots(Arc::new(self.clone()));
         if !self.uses_loans {
             fs.disable_loans();
         }
-        if let Some(quorum) = quorum {
+        if let Some(quorum) = self.quorum {
             fs.use_journal_quorum(quorum);
         }
         let recovery = Recovery::new(world.clone(), disk.clone());
@@ -253,23 +253,6 @@ impl Connector {
         }
         let hook_task = self.hooks.connected(&clerk, &disk, &fs).await;
         Ok(Connection { fs, clerk, hook_task })
-    }
-
-    /// Opens the session of a file system. Also returns the quorum that its journal may use.
-    async fn open_mount_session(&self) -> Result<(Arc<Clerk>, Option<Quorum>), Error> {
-        let (now, timeout) = (self.world.clock.now(), self.config.timeout);
-        // The map gets its id once the last coordinator is upgraded.
-        let is_upgraded = |status: MapStatus| status.stamp.is_some();
-        let restrict = self.quorum.is_some()
-            && self.cluster.map.status(now + timeout / 2).await.is_ok_and(is_upgraded);
-        let class = if restrict { RecoveryClass::Restricted } else { RecoveryClass::Unrestricted };
-        let config = self.config.session.clone();
-        let (clerk, class) = self.open_session_until(config, class, now + timeout).await?;
-        let is_restricted = class == RecoveryClass::Restricted;
-        if self.quorum.is_some() && !is_restricted {
-            tracing::info!("the cluster may have members of version 4; the journal uses no quorum");
-        }
-        Ok((clerk, self.quorum.filter(|_| is_restricted)))
     }
 
     /// Opens the disk of a formatted volume. Also returns the deadline of the connection attempt.
@@ -309,22 +292,12 @@ impl Connector {
         }
     }
 
+    #[world::compile_once]
     pub(crate) async fn open_session(&self, config: clerk::Config) -> Result<Arc<Clerk>, Error> {
         let deadline = self.world.clock.now() + self.config.timeout;
-        Ok(self.open_session_until(config, RecoveryClass::Unrestricted, deadline).await?.0)
-    }
-
-    /// See [`Clerk::open_in_class`] for the recovery class.
-    #[world::compile_once]
-    async fn open_session_until(
-        &self,
-        config: clerk::Config,
-        class: RecoveryClass,
-        deadline: Time,
-    ) -> Result<(Arc<Clerk>, RecoveryClass), Error> {
         let config = clerk::Config { owner: self.volume.owner(&config.owner), ..config };
-        let open = self.cluster.open_with_retries(&self.world, config, class, deadline);
-        open.await.inspect(|(clerk, _)| self.hooks.session_opened(clerk))
+        let open = self.cluster.open_session_until(&self.world, config, deadline);
+        open.await.inspect(|clerk| self.hooks.session_opened(clerk))
     }
 
     fn disk_config(&self, clerk: &Clerk) -> ClientConfig {

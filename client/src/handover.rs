@@ -148,7 +148,7 @@ impl Connection {
     /// Checks that the lock service will let this new connection take over from `session`.
     ///
     /// # Errors
-    /// If the sessions belong to different nodes or volumes, a coordinator runs an earlier release,
+    /// If the sessions belong to different nodes or volumes,
     /// or the lock service cannot be reached.
     pub async fn check_takeover(&self, session: SessionId) -> Result<(), Error> {
         self.clerk().check_inheritance(session).await.or_failed("cannot transfer the mount's locks")

@@ -44,7 +44,7 @@ impl Connector {
     ///
     /// # Errors
     /// If the sessions or the journal headers cannot be read.
-    pub async fn journals_on(&self, server: ServerId) -> Result<Vec<ActiveJournal>, Error> {
+    pub(crate) async fn journals_on(&self, server: ServerId) -> Result<Vec<ActiveJournal>, Error> {
         let deadline = self.world.clock.now() + self.config.timeout;
         let rows = self.cluster.locks.list_sessions(Reports::Omitted, deadline).await;
         let rows = rows.or_unreachable("cannot list the sessions")?;

@@ -67,7 +67,7 @@ pub use changes::Changes;
 pub use cluster::{Cluster, LockServiceFactory, open_volume};
 pub use config::syntax::plain_toml;
 pub use connect::{Config, Connection, Connector};
-pub use coordinator_queries::{catalog, current_client, wait_for_version};
+pub use coordinator_queries::{catalog, current_client};
 pub use coordinators::members_file::move_stored_coordinators;
 pub use current_state::CurrentState;
 pub use error::Error;

@@ -72,8 +72,6 @@ impl MountEntry {
             Some(Ok(value)) => {
                 Ok(serde_json::from_slice::<Description>(&value).map_or(of_source, |it| it.origin))
             }
-            // The daemon is from an earlier release, whose sources name their volumes.
-            Some(Err(Errno::NODATA | Errno::OPNOTSUPP | Errno::IO)) => Ok(of_source),
             Some(Err(_)) | None => Err(Failure::new(
                 Kind::Failed,
                 format!(

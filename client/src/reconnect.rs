@@ -35,12 +35,6 @@ pub trait Frontend: Send + Sync {
     /// which the caller abandons.
     fn replace_connection(&self, next: Connection) -> Option<Connection>;
 
-    /// Whether [`Self::switch_to`] makes the descriptors fail that are affected by the [`Fs::loss`].
-    /// Only then is a file system replaced that has lost more than its lease.
-    fn reports_losses(&self) -> bool {
-        false
-    }
-
     /// Called after each attempt to connect, with the reason if the cluster has refused it.
     fn set_refusal(&self, _reason: Option<&str>) {}
 
@@ -52,9 +46,8 @@ pub trait Frontend: Send + Sync {
 
 /// Reconnects `frontend` whenever its file system has lost its session.
 ///
-/// Returns when the file system is closed or has failed for another reason. Unless the frontend
-/// [reports losses](Frontend::reports_losses), it also returns if changes, locks or open files were
-/// lost. Every call then fails until the user mounts again.
+/// Returns when the file system is closed or has failed for another reason. Every call then fails until
+/// the user mounts again.
 #[world::compile_once]
 pub async fn keep_connected(connector: &Connector, frontend: &dyn Frontend) {
     let world = &connector.world;
@@ -107,8 +100,7 @@ pub async fn keep_connected(connector: &Connector, frontend: &dyn Frontend) {
 /// Waits until the file system has stopped, and returns whether a new one may take over.
 async fn wait_until_replaceable(frontend: &dyn Frontend) -> bool {
     let fs = frontend.fs();
-    fs.wait_until_failed().await
-        || (frontend.reports_losses() && fs.failure() == Some(fs::Error::Expired))
+    fs.wait_until_failed().await || fs.failure() == Some(fs::Error::Expired)
 }
 
 /// The reason, if the cluster was reached and has refused a session.

@@ -3,10 +3,7 @@
 
 use std::time::Duration;
 
-use blockstore::{
-    ids::Volume,
-    map::{MapError, ReplicaReport},
-};
+use blockstore::{ids::Volume, map::ReplicaReport};
 use fs::Fs;
 use world::watch;
 
@@ -59,11 +56,8 @@ impl Connector {
         loop {
             let asked = clock.now();
             let deadline = asked + self.config.timeout;
-            let activity = match self.cluster.map.replicas(volume, None, deadline).await {
-                // A leader of version 5 gets no reports.
-                Err(MapError::Refused(_)) => return Ok(()),
-                activity => activity.map_err(map_error)?,
-            };
+            let activity =
+                self.cluster.map.replicas(volume, None, deadline).await.map_err(map_error)?;
             match activity.client {
                 Some(client) if activity.quiet_for < asked.since(started) => {
                     return Err(Error::Refused(format!(

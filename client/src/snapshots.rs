@@ -245,7 +245,7 @@ impl SnapshotSession {
         let catalog = self.revert_catalog(id).await?;
         sync(&self.disk, &catalog).await?;
         self.is_reverting = false;
-        freeze.check().await.map_err(fs_error).map(|()| undo)
+        freeze.check().map_err(fs_error).map(|()| undo)
     }
 
     /// Sends the revert, again if the catalog has changed meanwhile. Publications and their expiry
@@ -338,7 +338,7 @@ impl SnapshotSession {
         retention: Retention,
     ) -> Result<Snapshot, Error> {
         self.is_unfinished = true;
-        let check = async { freeze.check().await.map_err(fs_error) };
+        let check = async { freeze.check().map_err(fs_error) };
         let take =
             self.connector.take_snapshot((self.fence(), &self.disk), (name, retention), check);
         take.await.inspect(|_| self.is_unfinished = false)
@@ -364,7 +364,7 @@ impl SnapshotSession {
 }
 
 pub(crate) fn fs_error(error: fs::Error) -> Error {
-    if error.refusal().is_some() {
+    if matches!(error, fs::Error::Refused(_)) {
         return Error::Refused(error.to_string());
     }
     Error::Failed { context: "cannot stop the writers".to_owned(), source: error.into() }

@@ -16,7 +16,7 @@ impl Fs {
     /// number of entries in each batch. The result is durable when the call returns.
     ///
     /// # Errors
-    /// [`Error::NotDirectory`]. [`Error::Format`] with the reason if quotas would be nested, the
+    /// [`Error::NotDirectory`]. [`Error::Refused`] with the reason if quotas would be nested, the
     /// volume has no free quota number, or a connected client does not know quotas.
     pub async fn set_quota(
         &self,
@@ -46,7 +46,7 @@ impl Fs {
     /// Afterwards, programs that do not know the features refuse the volume.
     ///
     /// # Errors
-    /// [`Error::Format`], which names the clients, while such a program is connected;
+    /// [`Error::Refused`], which names the clients, while such a program is connected;
     /// [`Error::Invalid`] for a feature that this program does not know; [`Error::ReadOnly`].
     #[world::compile_once]
     pub async fn enable_features(&self, wanted: Features) -> Result<(), Error> {

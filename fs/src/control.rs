@@ -28,12 +28,6 @@ pub const STATE: &str = "system.plumeria.state";
 /// snapshot fails with `EROFS`.
 pub const ROOT: &str = "system.plumeria.root";
 
-/// As [`ROOT`], but a mount of the whole volume does not have this attribute.
-///
-/// Release 0.2.0 reads it before it uses the volume that the mount's source names. A mount of another
-/// volume than that therefore fails with `EXDEV`.
-pub const SUBDIR: &str = "system.plumeria.subdir";
-
 /// As [`ROOT`], for the directory that has the attribute. Other files fail with `ENOTDIR`.
 pub const PATH: &str = "system.plumeria.path";
 

@@ -1,12 +1,9 @@
 //! The errors of file operations, and the errno of each.
 
-mod codec;
 mod errno;
 mod refusal;
-mod typed;
 
-pub(crate) use self::refusal::Refusal;
-pub use self::{refusal::RefusalKind, typed::FileError};
+pub use self::refusal::Refusal;
 
 /// An error of the file system.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -75,10 +72,27 @@ pub enum Error {
     /// A structure on the disk is corrupt.
     #[error("damaged: {0}; run fsck")]
     Damaged(String),
-    /// The request was refused: the volume has no file system that this program can use, a quota
-    /// is exceeded, or for another reason that [`Error::refusal`] classifies.
+    /// The mode or the ACL denies the access.
+    #[error("permission denied")]
+    Denied,
+    /// Only the owner or root may do this.
+    #[error("operation not permitted")]
+    NotOwner,
+    /// The path has too many symbolic links.
+    #[error("too many levels of symbolic links")]
+    Loop,
+    /// The change would exceed a limit of a directory quota.
+    #[error("disk quota exceeded: delete files, or raise the limit with `plumeria quota set`")]
+    QuotaExceeded,
+    /// The rename or link would take an inode into or out of a directory quota.
+    #[error("cannot move or link across a quota's boundary: copy instead")]
+    CrossesQuota,
+    /// The state of the volume does not allow the request.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    /// A local directory that stands in for a volume has failed.
     #[error("{0}")]
-    Format(String),
+    Local(String),
     /// The virtual disk failed.
     #[error("virtual disk: {0}")]
     Disk(#[from] blockstore::Error),
@@ -94,27 +108,6 @@ impl From<crate::layout::Damaged> for Error {
 }
 
 impl Error {
-    /// A change would exceed a limit of a directory quota (`EDQUOT`).
-    #[must_use]
-    pub fn quota_exceeded() -> Self {
-        Refusal::QuotaExceeded.into()
-    }
-
-    /// A rename or link would take an inode into or out of a directory quota (`EXDEV`).
-    #[must_use]
-    pub fn crosses_quota() -> Self {
-        Refusal::CrossesQuota.into()
-    }
-
-    /// Why the request was refused, if this is an [`Error::Format`].
-    #[must_use]
-    pub const fn refusal(&self) -> Option<RefusalKind> {
-        match self {
-            Self::Format(text) => Some(codec::decode(text.as_str())),
-            _ => None,
-        }
-    }
-
     /// Whether a retry may succeed. A full disk counts, because files may be deleted.
     pub(crate) const fn is_transient(&self) -> bool {
         matches!(
@@ -136,12 +129,11 @@ impl Error {
     #[must_use]
     pub const fn errno(&self) -> i32 {
         match self {
-            Self::Format(_) => match self.refusal() {
-                Some(RefusalKind::QuotaExceeded) => errno::EDQUOT,
-                Some(RefusalKind::CrossesQuota) => errno::EXDEV,
-                _ => errno::EIO,
-            },
-            Self::NotPermitted => errno::EPERM,
+            Self::Denied => errno::EACCES,
+            Self::Loop => errno::ELOOP,
+            Self::QuotaExceeded => errno::EDQUOT,
+            Self::CrossesQuota => errno::EXDEV,
+            Self::NotPermitted | Self::NotOwner => errno::EPERM,
             Self::NotFound => errno::ENOENT,
             Self::NoSuchPlace => errno::ENXIO,
             Self::TooBig => errno::E2BIG,
@@ -162,6 +154,8 @@ impl Error {
             | Self::Expired
             | Self::Closed
             | Self::Damaged(_)
+            | Self::Refused(_)
+            | Self::Local(_)
             | Self::Disk(_)
             | Self::Lock(_) => errno::EIO,
         }

@@ -4,30 +4,23 @@
 //! the mount's shared locks keep all others from being enabled. Reads need no bit, because each
 //! inode says which structures it has. A change that needs a missing bit reads the superblock.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use blockstore::{Durability, PAGE, VirtualDisk};
 use bytes::Bytes;
-use lockservice::{Locks, Mode, Span, message::SessionRow};
+use lockservice::{Locks, Mode, Span};
 use tokio::sync::{Mutex, oneshot};
-use world::World;
 
 use crate::{
-    clients,
     context::{Context, owner::WeakOwner},
-    error::{Error, FileError, Refusal},
+    error::{Error, Refusal},
     layout::{
-        features::{Features, LOCK_KNOWS_FEATURES, LOCK_SUPERBLOCK},
+        features::{Features, LOCK_SUPERBLOCK},
         geometry::{MAX_JOURNAL_SLOTS, SUPERBLOCK},
-        superblock::{self, FORMAT, FORMAT_WITH_FEATURES},
+        superblock::{self, FORMAT_WITH_FEATURES},
     },
     txn::{Access, Stop, Tx, driver::Driver},
 };
-
-/// How long a session without [`LOCK_KNOWS_FEATURES`] gets to take the lock or to end. A current
-/// client lacks the lock for a moment while it starts and while it closes.
-const SESSION_GRACE: Duration = Duration::from_secs(2);
-const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Reads the volume's features.
 pub(crate) async fn read(disk: &Arc<dyn VirtualDisk>) -> Result<Features, Error> {
@@ -44,32 +37,6 @@ pub(crate) fn check_supported(features: Features, write: bool) -> Result<(), Err
         return Err(Refusal::Restoring.into());
     }
     Err(Refusal::UnknownFeatures(unknown).into())
-}
-
-/// Fails while a client of version 4 is connected. Dead sessions do not count: their leases have
-/// ended, and any client can replay their journals.
-pub(crate) async fn check_no_version_4(world: &World, locks: &dyn Locks) -> Result<(), Error> {
-    let describe = |row: &SessionRow| {
-        format!("session {} ({:?} on {:?})", row.session.0, row.client.owner, row.client.host)
-    };
-    let deadline = world.clock.now() + SESSION_GRACE;
-    loop {
-        let is_last = world.clock.now() >= deadline;
-        let mut sessions = locks.sessions_without(LOCK_KNOWS_FEATURES).await?;
-        if sessions.iter().any(clients::uses_volume) {
-            let users = clients::unmarked_sessions(locks).await?;
-            sessions.retain(|row| users.iter().any(|user| user.session == row.session));
-        }
-        let old: Vec<String> =
-            sessions.iter().filter(|row| clients::uses_volume(row)).map(describe).collect();
-        if old.is_empty() {
-            return Ok(());
-        }
-        if is_last {
-            return Err(Refusal::Version4Clients(old).into());
-        }
-        world.clock.sleep(RETRY_INTERVAL).await;
-    }
 }
 
 impl Tx<'_> {
@@ -121,16 +88,16 @@ impl VolumeFeatures {
         &self,
         feature: Features,
         mut op: impl FnMut(&mut Tx<'_>) -> Result<T, Stop> + Send,
-    ) -> Result<T, FileError> {
-        match self.driver.run_change(Access::Operation, &mut op).await {
-            Err(FileError::Fs(Error::NotSupported)) => {}
+    ) -> Result<T, Error> {
+        match self.driver.run_as(Access::Operation, &mut op).await {
+            Err(Error::NotSupported) => {}
             result => return result,
         }
         match Box::pin(self.enable(feature)).await {
-            Ok(()) => self.driver.run_change(Access::Operation, op).await,
+            Ok(()) => self.driver.run_as(Access::Operation, op).await,
             // An errno cannot carry the reason and the remedy.
-            Err(Error::Format(reason)) => {
-                tracing::warn!(%feature, reason, "cannot enable a volume feature");
+            Err(Error::Refused(reason)) => {
+                tracing::warn!(%feature, %reason, "cannot enable a volume feature");
                 Err(Error::NotSupported.into())
             }
             Err(error) => Err(error.into()),
@@ -181,7 +148,7 @@ impl VolumeFeatures {
             slots = (seen * 2).min(MAX_JOURNAL_SLOTS);
             let features = superblock::features(&page)?;
             superblock::set_journal_slots(&mut page, slots);
-            self.write_superblock(&page, FORMAT_WITH_FEATURES, features).await?;
+            self.write_superblock(&page, features).await?;
             tracing::info!(slots, "added journal slots to the volume");
         }
         drop(pin);
@@ -218,35 +185,14 @@ impl VolumeFeatures {
             let pin = self.ctx.locks.try_acquire(Span::one(name), Mode::Exclusive).await?;
             pins.push(pin.ok_or(Refusal::ClientLacksFeature { feature: wanted, lock: name })?);
         }
-        if enabled == Features::NONE {
-            self.exclude_version_4(&page).await?;
-        }
-        self.write_superblock(&page, FORMAT_WITH_FEATURES, all).await?;
+        self.write_superblock(&page, all).await?;
         tracing::info!(features = %all, "enabled a volume feature");
         Ok(all)
     }
 
-    /// Raises the format, which version 4 refuses, and makes sure that no version 4 client is left.
-    ///
-    /// A client opens its session before it reads the superblock. The second check therefore finds
-    /// any client that read the old format after the first check.
-    async fn exclude_version_4(&self, page: &[u8]) -> Result<(), Error> {
-        check_no_version_4(&self.ctx.world, &*self.ctx.locks).await?;
-        self.write_superblock(page, FORMAT_WITH_FEATURES, Features::NONE).await?;
-        let checked = check_no_version_4(&self.ctx.world, &*self.ctx.locks).await;
-        if checked.is_err() {
-            self.write_superblock(page, FORMAT, Features::NONE).await?;
-        }
-        checked
-    }
-
-    async fn write_superblock(
-        &self,
-        page: &[u8],
-        format: u32,
-        features: Features,
-    ) -> Result<(), Error> {
-        let sector = Bytes::copy_from_slice(&superblock::updated(page, format, features)?);
+    async fn write_superblock(&self, page: &[u8], features: Features) -> Result<(), Error> {
+        let sector =
+            Bytes::copy_from_slice(&superblock::updated(page, FORMAT_WITH_FEATURES, features)?);
         self.ctx
             .retry_io(|| self.ctx.disk.write(SUPERBLOCK, vec![sector.clone()], Durability::Now))
             .await

@@ -17,7 +17,7 @@ pub use self::{
     tree::Removal,
     view::View,
 };
-use crate::error::{Error, FileError};
+use crate::error::Error;
 
 /// Whether a call has failed because of an outage, and may succeed unchanged after it.
 #[must_use]

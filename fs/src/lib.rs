@@ -13,7 +13,7 @@
 //!
 //! | Module | Owner | Role |
 //! |---|---|---|
-//! | `error` | | [`Error`], and the codec between refusals and their released texts |
+//! | `error` | | [`Error`] and [`Refusal`] |
 //! | `timing` | | The times that a sync can meet, and their order |
 //! | `turn` | | How long a busy mount keeps a contended lock |
 //! | `state` | | Everything under the one state mutex. Performs no I/O |
@@ -145,8 +145,7 @@ mod writeback;
 pub use barrier::freeze;
 pub use coherence::advisory::turn_locks::LOCK_TURNS;
 pub use config::{Config, Stats};
-pub use error::FileError;
-pub use error::{Error, RefusalKind};
+pub use error::{Error, Refusal};
 pub use files::{FilePath, Handle, Links, Place, Removal, Target, View, is_outage};
 pub use fs::Fs;
 pub use fsck::salvage::losses::find_incomplete_files;
@@ -163,8 +162,8 @@ pub use lockservice::{
 };
 pub use ops::monitoring::{ExtentInfo, FileLayout, LockActivity};
 pub use ops::{
-    Changes, SETGID, SETUID, STICKY, acl::acl_of_mode, lookup::expecting,
-    removal_stamp::RemovalStamp, xattr::is_supported_xattr,
+    SETGID, SETUID, STICKY, acl::acl_of_mode, lookup::expecting, removal_stamp::RemovalStamp,
+    xattr::is_supported_xattr,
 };
 pub use path::escaped_path;
 pub use prefetch::without_lock_prefetch;

@@ -17,7 +17,6 @@ mod open_files;
 mod outage;
 mod readdir;
 mod reconnect;
-mod released;
 pub(crate) mod removal_stamp;
 mod remove;
 mod rename;
@@ -35,7 +34,6 @@ use world::{Time, Wall};
 use crate::{
     cache::state::allocation::BLOCKS_PER_PAGE,
     error::Error,
-    fs::Fs,
     layout::{
         geometry::InodeNo,
         inode::{FileType, Inode, Timestamp},
@@ -47,18 +45,6 @@ use crate::{
     },
     types::{Attributes, Entry, Kind},
 };
-
-/// The operations that a quota may refuse, with typed errors.
-#[derive(Clone, Copy)]
-pub struct Changes<'a>(pub &'a Fs);
-
-impl std::ops::Deref for Changes<'_> {
-    type Target = Fs;
-
-    fn deref(&self) -> &Fs {
-        self.0
-    }
-}
 
 /// The bits of a mode other than the file type.
 const PERMISSIONS: u32 = 0o7777;

@@ -12,8 +12,6 @@ use crate::{
         message::{Command, Reply},
         name::SessionId,
         proto::{self, ask::Ask, command::Command as Request},
-        retention::RetentionCommand,
-        transfer::Transfer,
     },
     table::Table,
 };
@@ -44,11 +42,6 @@ fn requests(input: &[u8]) -> Option<()> {
     let mut table = Table::new();
     for request in split(input) {
         let request = with_extremes(request);
-        if Transfer::parse(&request).is_some() {
-            replica::StateMachine::apply(&mut table, replica::Index(1), &request);
-            assert_eq!(table.check(), Ok(()));
-            continue;
-        }
         let command = Command::decode(&request).ok()?;
         // Only coordinators send group commands, and the table trusts the locks in them.
         if !matches!(command, Command::Group(_)) {
@@ -97,10 +90,13 @@ fn sample_requests() -> Vec<Vec<u8>> {
 }
 
 fn retention(input: &[u8]) -> Option<()> {
-    let command = RetentionCommand::decode(&with_extremes(input)).ok()?;
+    let command = Command::decode(&with_extremes(input)).ok()?;
+    if matches!(command, Command::Group(_)) {
+        return None;
+    }
     let mut table = Table::new();
     apply_samples(&mut table);
-    table.handle_retention(command);
+    table.handle(command);
     assert_eq!(table.check(), Ok(()));
     let saved = table.save();
     assert_eq!(Table::load(&saved).map(|loaded| loaded.save()), Ok(saved));
@@ -109,14 +105,12 @@ fn retention(input: &[u8]) -> Option<()> {
 
 fn retention_samples() -> Vec<Vec<u8>> {
     let (session, retention) = (SessionId(2), std::time::Duration::from_secs(900));
-    let silence = RetentionCommand::Silence { silent: vec![session], resumed: vec![SessionId(1)] };
+    let silence = Command::Silence { silent: vec![session], resumed: vec![SessionId(1)] };
     let forfeitable = crate::Span::one(crate::Name(1));
-    let resume = RetentionCommand::Resume(Resume { session, forfeitable, seen: 1 });
+    let resume = Command::Resume(Resume { session, forfeitable, seen: 1 });
     let locks = Forfeited { revision: 1, spans: vec![forfeitable] };
-    let forfeit = RetentionCommand::Forfeit { session, locks };
-    [RetentionCommand::Retain { session, retention }, silence, resume, forfeit]
-        .map(|it| it.encode())
-        .into()
+    let forfeit = Command::Forfeit { session, locks };
+    [Command::Retain { session, retention }, silence, resume, forfeit].map(|it| it.encode()).into()
 }
 
 fn checkpoint(input: &[u8]) -> Option<()> {

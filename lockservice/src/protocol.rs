@@ -3,10 +3,10 @@
 //! Each group depends only on those before it:
 //!
 //! 1. `name`, `group`, `path`, `advisory`: value types.
-//! 2. `message`, `relay`, `transfer`, `error`: requests, events, log commands and errors.
+//! 2. `message`, `relay`, `transfer`, `forfeiture`, `error`: requests, events, log commands and errors.
 //!    `namespace`, `profile`, `session_codec`: the properties of a session, and their encoding.
 //! 3. `store`, `service`: the traits of the registry and of the lock service.
-//! 4. `proto`, `convert`, `retention`: generated protobuf code and validating conversions.
+//! 4. `proto`, `convert`: generated protobuf code and validating conversions.
 //! 5. `access`: what each grant of a secured cluster may request.
 //! 6. `remote`, `router`, `shards`, `report_cache`: gRPC, leader discovery and listings.
 
@@ -25,7 +25,6 @@ pub(crate) mod proto;
 pub mod relay;
 pub mod remote;
 pub(crate) mod report_cache;
-pub(crate) mod retention;
 pub(crate) mod router;
 pub mod service;
 pub(crate) mod session_codec;

@@ -67,7 +67,7 @@ impl Config {
     /// How long a holder that reports a flush in progress may take before it is fenced. Exceeds
     /// both the data path's deadline and a clerk's wait for one lock while it pins another.
     #[must_use]
-    pub fn revocation_timeout(&self) -> Duration {
+    pub(crate) fn revocation_timeout(&self) -> Duration {
         self.lease * 4 + Duration::from_secs(60)
     }
 }

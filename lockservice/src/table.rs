@@ -54,8 +54,6 @@ use crate::{
         message::{Client, Command, Event, LockOp, Reply, Seq, Ticket},
         name::{Grant, Held, SessionId, Span},
         profile::Profile,
-        retention::RetentionCommand,
-        transfer::Transfer,
     },
     registry::{NodeError, Op, OpResults, Tree},
 };
@@ -63,6 +61,7 @@ use advisory::Advisory;
 use directory::Directory;
 use pieces::Pieces;
 use queue::Queue;
+use replica::UnknownCommand;
 use slots::Slots;
 
 /// The locks and waiters of one shard. The home shard also stores the authoritative sessions, the
@@ -131,7 +130,7 @@ impl Table {
     /// This also bounds the size of a snapshot event.
     pub const MAX_SPANS_PER_SESSION: u64 = 1 << 20;
     /// The maximum number of waiting acquires per session.
-    pub const MAX_WAITERS_PER_SESSION: usize = 1 << 14;
+    pub(crate) const MAX_WAITERS_PER_SESSION: usize = 1 << 14;
 
     /// An empty table.
     #[must_use]
@@ -160,12 +159,20 @@ impl Table {
             Command::Close(session) => self.close(session),
             Command::Tree { session, seq, ops } => self.apply_registry_ops(session, seq, &ops),
             Command::Group(command) => Reply::Group(self.group(command)),
+            Command::Retain { session, retention } => self.retain(session, retention),
+            Command::Silence { silent, resumed } => self.record_silence(&silent, &resumed),
+            Command::Resume(resume) => self.resume(resume),
+            Command::Forfeit { session, locks } => {
+                self.forfeit(session, locks);
+                Reply::Done
+            }
+            Command::Transfer(transfer) => self.transfer(&transfer),
         }
     }
 
     /// A counter that changes whenever the sessions or the group assignment may have changed.
     #[must_use]
-    pub fn control_version(&self) -> u64 {
+    pub(crate) fn control_version(&self) -> u64 {
         self.control_version
     }
 
@@ -211,7 +218,7 @@ impl Table {
     }
 
     /// Stops producing events for `session` and discards its pending ones.
-    pub fn unlisten(&mut self, session: SessionId) {
+    pub(crate) fn unlisten(&mut self, session: SessionId) {
         self.listeners.remove(&session);
         self.outbox.retain(|(to, _)| *to != session);
     }
@@ -222,7 +229,7 @@ impl Table {
     }
 
     /// Iterates over the live sessions.
-    pub fn live_sessions(&self) -> impl Iterator<Item = SessionId> {
+    pub(crate) fn live_sessions(&self) -> impl Iterator<Item = SessionId> {
         self.sessions
             .iter()
             .filter(|(_, session)| session.state == State::Live)
@@ -315,19 +322,9 @@ impl Table {
 }
 
 impl replica::StateMachine for Table {
-    fn apply(&mut self, _: replica::Index, command: &[u8]) -> Bytes {
-        let reply = match Command::decode(command) {
-            Ok(command) => self.handle(command),
-            Err(_) if let Some(transfer) = Transfer::parse(command) => self.transfer(&transfer),
-            Err(error) => match RetentionCommand::decode(command) {
-                Ok(command) => self.handle_retention(command),
-                Err(_) => {
-                    tracing::error!(%error, "skipping an undecodable entry in the lock service log");
-                    Reply::Malformed
-                }
-            },
-        };
-        reply.encode().into()
+    fn apply(&mut self, _: replica::Index, command: &[u8]) -> Result<Bytes, UnknownCommand> {
+        let command = Command::decode_if_known(command).ok_or(UnknownCommand)?;
+        Ok(command.map_or(Reply::Malformed, |command| self.handle(command)).encode().into())
     }
 
     fn checkpoint(&self) -> Box<dyn replica::Image> {

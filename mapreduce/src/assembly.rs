@@ -29,20 +29,8 @@ impl Worker {
     ///
     /// # Errors
     /// If `config.dir` cannot be prepared.
-    pub async fn open(
-        world: &World,
-        cluster: &Cluster,
-        config: Config,
-    ) -> Result<Arc<Self>, Error> {
-        Self::open_with(world, cluster, config, WorkerOptions::default()).await
-    }
-
-    /// Like [`Self::open`], with optional settings.
-    ///
-    /// # Errors
-    /// If a directory of the worker cannot be prepared.
     #[world::compile_once]
-    pub async fn open_with(
+    pub async fn open(
         world: &World,
         cluster: &Cluster,
         config: Config,
@@ -81,7 +69,13 @@ pub async fn run_local(
         ballots: None,
     };
     let programs = submission.programs.clone();
-    let workers = start_local_workers(world, &cluster, (scratch, workers), programs).await?;
+    let workers = start_local_workers(
+        world,
+        &cluster,
+        (scratch, workers),
+        (programs, WorkerOptions::default()),
+    )
+    .await?;
     let addresses: Vec<_> = workers.iter().map(|worker| worker.place().clone()).collect();
     let result = job::run(world, &cluster, &addresses, submission, watch).await;
     check_local_workers(result, &workers, watch)
@@ -112,22 +106,8 @@ pub fn check_local_workers(
 ///
 /// # Errors
 /// As for [`Worker::open`].
-pub async fn start_local_workers(
-    world: &World,
-    cluster: &Cluster,
-    (scratch, count): (&Path, u32),
-    programs: JobRegistry,
-) -> Result<Vec<Arc<Worker>>, Error> {
-    let options = WorkerOptions::default();
-    start_local_workers_with(world, cluster, (scratch, count), (programs, options)).await
-}
-
-/// Like [`start_local_workers`], with optional settings.
-///
-/// # Errors
-/// As for [`Worker::open`].
 #[world::compile_once]
-pub async fn start_local_workers_with(
+pub async fn start_local_workers(
     world: &World,
     cluster: &Cluster,
     (scratch, count): (&Path, u32),
@@ -144,7 +124,7 @@ pub async fn start_local_workers_with(
             memory: ATTEMPT_MEMORY,
             programs: programs.clone(),
         };
-        workers.push(Worker::open_with(world, cluster, config, options.clone()).await?);
+        workers.push(Worker::open(world, cluster, config, options.clone()).await?);
     }
     Ok(workers)
 }

@@ -52,7 +52,7 @@ pub use api::{
     JobFactory, JobRegistry, Key, KeyValueLines, Lines, Mapper, NextValue, OutputFormat,
     Partitioner, Raw, Record, Reducer, Scratch, SumReducer, Text, TextLines, Values, WholeFile,
 };
-pub use assembly::{check_local_workers, run_local, start_local_workers, start_local_workers_with};
+pub use assembly::{check_local_workers, run_local, start_local_workers};
 pub use coordinator::job::warnings::warnings_after;
 pub use coordinator::{
     job::{Submission, Summary, Watch, WorkerSet, run, run_with_discovery, upload_path},
@@ -69,6 +69,9 @@ pub use data::{
     input::record::RecordFormat,
 };
 pub use error::Error;
+pub use protocol::query::{
+    ListedJob, find_job, find_running_job, finished_jobs, prompt_workers, running_jobs,
+};
 pub use protocol::{
     cluster::Cluster,
     election::{Candidacy, Election, Orphan, Term, VolumeElection},
@@ -80,11 +83,6 @@ pub use protocol::{
     query::{JobInfo, Log, find, history, jobs, kill, logs},
     spec::{JobSpec, Program, Shuffle, weight},
     streaming::{ShippedFile, Streaming, pack::pack_directory},
-};
-pub use protocol::{
-    options::parse_with_scripts as streaming_options_with_scripts,
-    query::{ListedJob, find_job, find_running_job, finished_jobs, prompt_workers, running_jobs},
-    spec::encoding::needs_current_proxy,
 };
 pub use ui::{pages::JobPages, server::StatusPage};
 pub use worker::{

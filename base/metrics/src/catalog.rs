@@ -60,7 +60,7 @@ define! {
     CA_EXPIRY: Gauge "plumeria_ca_expiry_timestamp_seconds"
         "When the CA's certificate expires.";
     SUPERVISOR_INFO: Gauge "plumeria_supervisor_info" {version}
-        "Always 1. The label is the release of the process that has started this server, or empty before 0.6.0.";
+        "Always 1. The label is the release of the process that has started this server, or empty if that is unknown.";
     TASK_FAILING: Gauge "plumeria_task_failing_seconds" {task}
         "For how long a background task has been failing.";
     PROCESS_CPU: Counter "process_cpu_seconds_total"

@@ -47,7 +47,7 @@ pub use host::Host;
 pub use host::generation::Generation;
 pub use host::offline::{NewLog, Replayed, StoredLog};
 pub use host::runtime::Runtime;
-pub use machine::{Damaged, Image, StateMachine, read_whole};
+pub use machine::{Damaged, Image, StateMachine, UnknownCommand, read_whole};
 pub use membership::Change;
 pub use net::admin::{GroupReport, NodeReport, StatusClient, fetch_status, send_admin_command};
 pub use net::local::{LocalMesh, LocalTransport};

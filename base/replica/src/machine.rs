@@ -16,12 +16,20 @@ impl From<io::Error> for Damaged {
     }
 }
 
+/// A log entry is of no kind that the state machine knows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the command is of an unknown kind")]
+pub struct UnknownCommand;
+
 /// A deterministic state machine: the same commands in the same order give the same state and
 /// replies on every node. It must not use clocks, randomness or hash iteration order.
 pub trait StateMachine: Send + 'static {
     /// Applies a committed command. A command's failure is encoded in the reply. Indexes increase
     /// but may have gaps.
-    fn apply(&mut self, index: Index, command: &[u8]) -> Bytes;
+    ///
+    /// # Errors
+    /// If the command is of an unknown kind. The host then stops, because skipping it would lose state.
+    fn apply(&mut self, index: Index, command: &[u8]) -> Result<Bytes, UnknownCommand>;
 
     /// Captures the whole state. Commands wait during this call, so it should share or copy memory
     /// rather than encode it. [`Image::write`] runs later on another thread.

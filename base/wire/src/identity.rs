@@ -169,8 +169,9 @@ impl Identity {
     pub(crate) fn negotiate_version(self, theirs: Versions) -> Result<Version, String> {
         self.versions.common(theirs).ok_or_else(|| {
             format!(
-                "{self} supports protocol versions {} and its peer {theirs}: upgrade the \
-                 older one, through a release that supports both",
+                "{self} supports protocol versions {} and its peer {theirs}, and a release runs only \
+                 beside the previous one: stop everything and then upgrade all machines, or upgrade \
+                 one release at a time, from an older one through 0.6.0",
                 self.versions
             )
         })

@@ -1,6 +1,6 @@
 //! One version number for the wire protocol, replicated log commands and on-disk formats.
 //!
-//! Each release supports a range of versions, which allows rolling upgrades.
+//! A release runs beside the previous one, and opens the files of all.
 
 use std::fmt;
 
@@ -17,19 +17,28 @@ impl fmt::Display for Version {
 /// The inclusive range of versions that a process supports.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Versions {
-    /// The oldest version that the process can read and use with a peer.
+    /// The oldest version that the process can use with a peer.
     pub oldest: Version,
     /// The version that the process writes to disk, and uses with peers that support it.
     pub newest: Version,
 }
 
-/// The versions of this release. A message or format change that the previous release cannot read
-/// must raise `newest`, once per release. `oldest` stays, because released data must keep opening.
+/// The versions of the previous release and of this one. A message or format change that the previous
+/// release cannot read must raise both, once per release.
 ///
 /// Version 10 is not released yet, so further such changes share it.
-pub const VERSIONS: Versions = Versions { oldest: Version(4), newest: Version(10) };
+pub const VERSIONS: Versions = Versions { oldest: Version(9), newest: Version(10) };
+
+/// The version of the first release. Its data must open for ever.
+const FIRST_STORED: Version = Version(4);
 
 impl Versions {
+    /// The versions of the files that a process with these versions opens.
+    #[must_use]
+    pub const fn of_files(self) -> Self {
+        Self { oldest: FIRST_STORED, ..self }
+    }
+
     /// Returns whether `version` is supported.
     #[must_use]
     pub fn contains(self, version: Version) -> bool {
@@ -43,7 +52,7 @@ impl Versions {
         (newest >= self.oldest.max(theirs.oldest)).then_some(newest)
     }
 
-    /// Returns the narrowest range that the next release could have, for upgrade tests.
+    /// Returns the range of the next release, for upgrade tests.
     #[must_use]
     pub const fn next(self) -> Self {
         Self { oldest: self.newest, newest: Version(self.newest.0 + 1) }
@@ -55,7 +64,7 @@ impl Versions {
         let remedy = if version > self.newest {
             "run the release that wrote it, or a newer one"
         } else {
-            "run a release between the two first"
+            "no release has written such data"
         };
         format!("it has version {version} and this program supports {self}: {remedy}")
     }

@@ -45,7 +45,7 @@ pub use compiled::Compiled;
 pub use disk::{Disk, File, FileKind, Metadata, OpenMode};
 pub use macros::compile_once;
 pub use net::{Address, AddressError, Listener, Net, Stream};
-pub use process::{Command, Exit, Process, Spawn, UserIds};
+pub use process::{Exit, Process, Spawn, UserIds};
 pub use real::{
     descriptors::raise_descriptor_limit,
     heap,

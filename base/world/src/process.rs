@@ -7,21 +7,6 @@ use tokio::{
     sync::oneshot,
 };
 
-/// The description of a child process.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Command {
-    /// A path, or a name that is looked up in the `PATH` of `environment`.
-    pub program: String,
-    /// The arguments after the program name.
-    pub arguments: Vec<String>,
-    /// Added to the environment of this process.
-    pub environment: BTreeMap<String, String>,
-    /// The working directory.
-    pub directory: PathBuf,
-    /// The address-space limit of each process, in bytes; `None` for no limit.
-    pub memory: Option<u64>,
-}
-
 /// A user and that user's primary group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UserIds {
@@ -31,8 +16,7 @@ pub struct UserIds {
     pub gid: u32,
 }
 
-/// The description of a child process whose strings may be any bytes, and which may run as another
-/// user.
+/// The description of a child process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Spawn {
     /// A path, or a name that is looked up in the `PATH` of `environment`.
@@ -54,20 +38,6 @@ impl Spawn {
     #[must_use]
     pub fn new(program: impl Into<OsString>, directory: impl Into<PathBuf>) -> Self {
         Self { program: program.into(), directory: directory.into(), ..Self::default() }
-    }
-
-    /// The equivalent [`Command`], if there is one.
-    pub(crate) fn to_command(&self) -> Option<Command> {
-        let text = |text: &OsString| text.to_str().map(str::to_owned);
-        let variable = |(name, value)| Some((text(name)?, text(value)?));
-        let command = Command {
-            program: text(&self.program)?,
-            arguments: self.arguments.iter().map(text).collect::<Option<_>>()?,
-            environment: self.environment.iter().map(variable).collect::<Option<_>>()?,
-            directory: self.directory.clone(),
-            memory: None,
-        };
-        self.user.is_none().then_some(command)
     }
 }
 

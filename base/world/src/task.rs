@@ -4,7 +4,7 @@ use std::{io, path::Path};
 
 use futures_util::future::BoxFuture;
 
-use crate::process::{Command, Process, Spawn};
+use crate::process::{Process, Spawn};
 
 /// A handle to a running task. Dropping the handle detaches the task; [`Task::abort`] cancels it.
 pub struct Task {
@@ -61,18 +61,11 @@ pub trait Tasks: Send + Sync {
     /// Starts a child process.
     ///
     /// # Errors
-    /// `NotFound` if the program does not exist, `Unsupported` in a simulation, or any other I/O
-    /// error.
-    fn process(&self, command: &Command) -> io::Result<Process> {
-        let _ = command;
-        Err(io::ErrorKind::Unsupported.into())
-    }
-    /// Starts a child process from the more general description.
-    ///
-    /// # Errors
-    /// As for [`Tasks::process`]. `PermissionDenied` also if this process may not change its user.
+    /// `NotFound` if the program does not exist, `Unsupported` in a simulation, `PermissionDenied` if
+    /// this process may not change its user, or any other I/O error.
     fn spawn_process(&self, spawn: &Spawn) -> io::Result<Process> {
-        self.process(&spawn.to_command().ok_or(io::ErrorKind::Unsupported)?)
+        let _ = spawn;
+        Err(io::ErrorKind::Unsupported.into())
     }
     /// Sums the resident set sizes of the process group of the child with this [`Process::id`], and
     /// of all descendants of that group. A shared page counts once for each process. Blocks.

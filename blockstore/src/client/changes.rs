@@ -15,11 +15,9 @@ use crate::{
     },
     ids::{chunk_hash, hashes::HashRange},
     protocol::{
-        bulk::Malformed,
-        codec,
         link::Chain,
         message::Refusal,
-        request::{ServerReply, ServerRequest},
+        request::{Reply, Request},
     },
     timing::{BLOCK_LISTING_TIMEOUT, MAX_DOUBLINGS, PAGE_LISTING_TIMEOUT},
 };
@@ -146,22 +144,14 @@ impl ClientCore {
             let service = self.service(member.server, &member.address);
             let deadline = self.world.clock.now() + timeout * (1 << round.min(MAX_DOUBLINGS));
             let call = DetachOnDrop::new(&self.world, async move {
-                codec::call(&*service, ServerRequest::ListChanges(request), deadline).await
+                service.call(Request::ListChanges(request), deadline).await
             });
             match self.unless_outdated(state, chain.version, call).await {
                 None => return Ok(None),
-                Some(Ok(ServerReply::Changes(page))) if hashes.contains(page.last_hash) => {
+                Some(Ok(Reply::Changes(page))) if hashes.contains(page.last_hash) => {
                     return Ok(Some(page));
                 }
-                // Another member may run a later release.
-                Some(Ok(ServerReply::Refused(Refusal::Invalid(reason)))) => {
-                    refusals.push(match Malformed::from_reason(&reason) {
-                        Some(Malformed) => {
-                            format!("block server {} is too old: upgrade it", member.server)
-                        }
-                        None => reason,
-                    });
-                }
+                Some(Ok(Reply::Refused(Refusal::Invalid(reason)))) => refusals.push(reason),
                 Some(_) => state.tracker.lock().blocked_by = Some(member.server),
             }
         }

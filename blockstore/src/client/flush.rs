@@ -2,7 +2,7 @@
 //! each server for all its unflushed groups.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     pin::pin,
     sync::{Arc, atomic::Ordering},
 };
@@ -21,10 +21,9 @@ use crate::{
     flow::Direction,
     ids::{ChainVersion, Group, ServerId},
     protocol::{
-        codec,
         link::Chain,
         message::Refusal,
-        request::{MemberRequest, ServerReply, ServerRequest},
+        request::{MemberRequest, Reply, Request},
     },
     timing::FLUSH_ATTEMPT_TIMEOUT,
 };
@@ -42,36 +41,6 @@ impl ClientCore {
         while !self.flush_table(&self.table(), deadline).await? {
             // The groups were split; start over with the new table.
             self.backoff(0).await;
-        }
-        Ok(())
-    }
-
-    /// Makes all groups durable, including the writes of other clients.
-    pub(super) async fn flush_all(self: &Arc<Self>) -> Result<(), Error> {
-        let deadline = self.deadline();
-        let mut table = self.table();
-        let mut pending: BTreeSet<Group> = table.all.iter().map(|state| state.group).collect();
-        let mut retries = 0;
-        while let Some(first) = pending.first() {
-            if self.world.clock.now() >= deadline {
-                return Err(self.stalled(table.of(*first)).await);
-            }
-            match self.ready_chains(&table, pending.iter(), deadline).await? {
-                Some(chains) => {
-                    for (group, _) in self.flush_once(&table, &chains, deadline).await {
-                        pending.remove(&group);
-                    }
-                }
-                // The groups were split; start over.
-                None => {
-                    table = self.table();
-                    pending = table.all.iter().map(|state| state.group).collect();
-                }
-            }
-            if !pending.is_empty() {
-                self.backoff(retries).await;
-                retries += 1;
-            }
         }
         Ok(())
     }
@@ -205,12 +174,10 @@ impl ClientCore {
         }
         let requests = batches.into_iter().map(|(server, batch)| async move {
             let service = self.service(server, &batch.address);
-            let request =
-                ServerRequest::Member(MemberRequest::Flush { groups: batch.groups.clone() });
+            let request = Request::Member(MemberRequest::Flush { groups: batch.groups.clone() });
             let limit = deadline.min(self.world.clock.now() + FLUSH_ATTEMPT_TIMEOUT);
-            let call = DetachOnDrop::new(&self.world, async move {
-                codec::call(&*service, request, limit).await
-            });
+            let call =
+                DetachOnDrop::new(&self.world, async move { service.call(request, limit).await });
             // A machine that has died never replies, and the new chain may not include it.
             let outdated = pin!(self.map_cache.until(|view| {
                 let mut groups = batch.groups.iter();
@@ -221,11 +188,9 @@ impl ClientCore {
                 Ok(Either::Right(_)) | Err(_) => None,
             };
             let blocked_by = match reply {
-                Some(ServerReply::Done { .. }) => return Vec::new(),
-                Some(ServerReply::Refused(Refusal::Waiting(other) | Refusal::Stopped(other))) => {
-                    other
-                }
-                Some(ServerReply::Refused(Refusal::Stale(newer))) => {
+                Some(Reply::Done { .. }) => return Vec::new(),
+                Some(Reply::Refused(Refusal::Waiting(other) | Refusal::Stopped(other))) => other,
+                Some(Reply::Refused(Refusal::Stale(newer))) => {
                     // The reply does not name the stale group. A needless map query is harmless.
                     batch
                         .groups

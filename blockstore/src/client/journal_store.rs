@@ -19,10 +19,10 @@ use crate::{
     map::{LossRequest, ServerInfo, ServerState},
     protocol::{
         bulk::PRIORITY_HOP,
-        extended::{JournalId, JournalOp},
+        journal::{JournalId, JournalOp},
         link::ReplicaState,
         message::Refusal,
-        request::ServerReply,
+        request::Reply,
     },
     quorum::{Batch, JournalStore, Quorum, QuorumJournal, ReplicaSet},
     timing::MAX_SEAL_TIME,
@@ -203,21 +203,20 @@ async fn seal_replica(replica: &Arc<Replica>) -> Sealed {
     loop {
         let from = all.last().map_or(0, Batch::end);
         match replica.call(JournalOp::Seal { from }).await {
-            Ok(ServerReply::Batches { batches, more, .. }) => {
+            Ok(Reply::Batches { batches, more, .. }) => {
                 let has_advanced = batches.last().is_some_and(|last| last.end() > from);
                 all.extend(batches);
                 if !(more && has_advanced) {
                     return Sealed::Intact(all);
                 }
             }
-            Ok(ServerReply::UnknownJournal) => return Sealed::Lost,
+            Ok(Reply::UnknownJournal) => return Sealed::Lost,
             Ok(_) | Err(_) => return Sealed::Unanswered,
         }
     }
 }
 
 #[async_trait]
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl JournalStore for ClusterJournals {
     async fn choose_servers(&self, offset: u64, quorum: Quorum) -> Result<Vec<u64>, Error> {
         let mut servers = match quorum {

@@ -16,10 +16,10 @@ use crate::{
     error::Error,
     ids::ServerId,
     protocol::{
-        codec,
-        extended::{JournalId, JournalOp},
-        message::{Refusal, Service},
-        request::{ServerReply, ServerRequest},
+        journal::{JournalId, JournalOp},
+        message::Refusal,
+        request::{Reply, Request},
+        service::Service,
     },
     quorum::{Batch, QuorumJournal},
     timing::JOURNAL_ATTEMPT_TIMEOUT,
@@ -52,22 +52,18 @@ impl Replica {
     }
 
     /// Sends one request, which continues if the caller is cancelled.
-    pub(super) fn call(
-        self: &Arc<Self>,
-        op: JournalOp,
-    ) -> DetachOnDrop<Result<ServerReply, Refusal>> {
+    pub(super) fn call(self: &Arc<Self>, op: JournalOp) -> DetachOnDrop<Result<Reply, Refusal>> {
         let replica = Arc::clone(self);
         DetachOnDrop::new(&self.world, async move { replica.send(op).await })
     }
 
-    async fn send(&self, op: JournalOp) -> Result<ServerReply, Refusal> {
+    async fn send(&self, op: JournalOp) -> Result<Reply, Refusal> {
         let unanswered = Refusal::Waiting(self.server);
         let _permit = self.window.try_acquire().map_err(|_| unanswered.clone())?;
         let deadline = self.world.clock.now() + JOURNAL_ATTEMPT_TIMEOUT;
-        let reply =
-            codec::call(&*self.service, ServerRequest::Journal(self.id, op), deadline).await;
+        let reply = self.service.call(Request::Journal(self.id, op), deadline).await;
         let reply = reply.map_err(|_| unanswered)?.into_result()?;
-        self.is_lost.fetch_or(reply == ServerReply::UnknownJournal, Relaxed);
+        self.is_lost.fetch_or(reply == Reply::UnknownJournal, Relaxed);
         Ok(reply)
     }
 }
@@ -90,7 +86,7 @@ impl Writer {
         let mut failed = Vec::new();
         while done < needed {
             match calls.next().await.filter(|_| self.replicas.len() - failed.len() >= needed) {
-                Some((_, Ok(ServerReply::Done { .. }))) => done += 1,
+                Some((_, Ok(Reply::Done { .. }))) => done += 1,
                 Some((_, Err(Refusal::Fenced(session)))) => return Err(Error::Fenced(session.0)),
                 Some((server, _)) => failed.push(server.to_string()),
                 None => return Err(Error::Stalled { server: failed.join(", ") }),

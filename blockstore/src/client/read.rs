@@ -29,10 +29,9 @@ use crate::{
     flow::Direction,
     ids::{ServerId, Volume},
     protocol::{
-        codec,
         link::{Chain, Member},
         message::{Freshness, Refusal, page_sums},
-        request::{Read, ServerReply, ServerRequest},
+        request::{Read, Reply, Request},
     },
     timing::{MAX_DOUBLINGS, READ_ATTEMPT_TIMEOUT},
 };
@@ -279,17 +278,17 @@ impl ClientCore {
         let deadline = now + timeout * (1 << round.min(MAX_DOUBLINGS));
         let call = DetachOnDrop::new(&self.world, async move {
             if server_verifies {
-                codec::call(&*service, ServerRequest::Read(read), deadline).await
+                service.call(Request::Read(read), deadline).await
             } else {
-                codec::read_unverified(&*service, read, deadline).await
+                service.read_unverified(read, deadline).await
             }
         });
         match self.unless_outdated(state, chain.version, call).await {
             None => Outcome::Outdated,
-            Some(Ok(ServerReply::Data { chain: version, .. })) if version > chain.version => {
+            Some(Ok(Reply::Data { chain: version, .. })) if version > chain.version => {
                 Outcome::Outdated
             }
-            Some(Ok(ServerReply::Data { sums, body, .. })) => {
+            Some(Ok(Reply::Data { sums, body, .. })) => {
                 self.hedging.lock().record(length, self.world.clock.now().since(now));
                 if body.is_empty() {
                     increment(&self.counters.read_bytes, length);
@@ -301,14 +300,14 @@ impl ClientCore {
                 increment(&self.counters.read_bytes, length);
                 Outcome::Bytes(body)
             }
-            Some(Ok(ServerReply::Refused(Refusal::Damaged { offset }))) => {
+            Some(Ok(Reply::Refused(Refusal::Damaged { offset }))) => {
                 tracing::warn!(server = %member.server, offset, "replica is damaged; trying another one");
                 Outcome::Damaged(offset)
             }
-            Some(Ok(ServerReply::Refused(Refusal::Invalid(reason)))) => {
+            Some(Ok(Reply::Refused(Refusal::Invalid(reason)))) => {
                 Outcome::Failed(self.invalid_request(member.server, reason))
             }
-            Some(Ok(ServerReply::Refused(Refusal::Stale(version)))) if version > chain.version => {
+            Some(Ok(Reply::Refused(Refusal::Stale(version)))) if version > chain.version => {
                 Outcome::Outdated
             }
             Some(Ok(_)) => Outcome::TryAnother,

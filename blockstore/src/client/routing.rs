@@ -121,7 +121,7 @@ mod tests {
         disk::Fence,
         ids::{GroupBits, ServerId},
         map::{MapClient, MapConfig, MapServer, MapService, MapView},
-        protocol::message::{Dial, Service},
+        protocol::service::{Dial, Service},
     };
 
     use super::*;

@@ -20,11 +20,11 @@ use crate::{
     flow::Direction,
     ids::{BlockVersion, ChainVersion, Sequence, ServerId},
     protocol::{
-        codec,
         link::Chain,
-        message::{Change, Discard, Refusal, Ticket, Unanswered, Write, page_sums},
+        message::{Change, Discard, Refusal, Ticket, Write, page_sums},
         mutation::{Barrier, Mutation},
-        request::{ServerReply, ServerRequest},
+        request::{Reply, Request},
+        service::Unanswered,
     },
     timing::WRITE_ATTEMPT_TIMEOUT,
 };
@@ -258,12 +258,12 @@ impl ClientCore {
         let floor = state.tracker.lock().floor();
         let ticket = Ticket { writer: self.writer, sequence, floor };
         let request =
-            ServerRequest::Mutate { group: state.group, chain: chain.version, ticket, mutation };
+            Request::Mutate { group: state.group, chain: chain.version, ticket, mutation };
         let service = self.service(head.server, &head.address);
         let sent = self.world.clock.now();
         // An abandoned call must run to completion, because the server may be in this process.
         let call = DetachOnDrop::new(&self.world, async move {
-            codec::call(&*service, request, sent + WRITE_ATTEMPT_TIMEOUT).await
+            service.call(request, sent + WRITE_ATTEMPT_TIMEOUT).await
         });
         let reply = self.unless_outdated(state, chain.version, call).await;
         let outcome = self.classify_reply(head.server, reply);
@@ -278,28 +278,22 @@ impl ClientCore {
         &self,
         state: &GroupState,
         version: ChainVersion,
-        call: DetachOnDrop<Result<ServerReply, Unanswered>>,
-    ) -> Option<Result<ServerReply, Unanswered>> {
+        call: DetachOnDrop<Result<Reply, Unanswered>>,
+    ) -> Option<Result<Reply, Unanswered>> {
         let changed = self.map_cache.until(|view| Self::is_outdated(view, state, version));
         futures_util::pin_mut!(changed);
         let Either::Left((reply, _)) = select(call, changed).await else { return None };
-        if let Ok(
-            ServerReply::Refused(Refusal::Stale(newer)) | ServerReply::Data { chain: newer, .. },
-        ) = &reply
+        if let Ok(Reply::Refused(Refusal::Stale(newer)) | Reply::Data { chain: newer, .. }) = &reply
         {
             self.note_chain_version(state, *newer);
         }
         Some(reply)
     }
 
-    fn classify_reply(
-        &self,
-        head: ServerId,
-        reply: Option<Result<ServerReply, Unanswered>>,
-    ) -> Outcome {
+    fn classify_reply(&self, head: ServerId, reply: Option<Result<Reply, Unanswered>>) -> Outcome {
         match reply {
-            Some(Ok(ServerReply::Done { chain })) => Outcome::Done(chain),
-            Some(Ok(ServerReply::Refused(refusal))) => match refusal {
+            Some(Ok(Reply::Done { chain })) => Outcome::Done(chain),
+            Some(Ok(Reply::Refused(refusal))) => match refusal {
                 Refusal::Fenced(_) => {
                     self.fenced.store(true, Ordering::Relaxed);
                     Outcome::Failed(Error::Fenced(self.config.session.0))

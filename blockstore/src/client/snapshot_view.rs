@@ -31,7 +31,7 @@ impl Client {
 }
 
 #[async_trait]
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
+#[deny(clippy::missing_trait_methods, reason = "the defaults suit only test doubles")]
 impl VirtualDisk for SnapshotView {
     async fn read(&self, at: Offset, length: u64) -> Result<Bytes, Error> {
         self.client.read_from((self.snapshot, Freshness::Strong), at, length).await

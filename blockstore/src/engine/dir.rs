@@ -342,6 +342,7 @@ fn read_format(bytes: &[u8], config: &EngineConfig) -> Result<(u128, Option<Vers
     let Ok(version) = field("version").parse().map(Version) else {
         return refused("has no format version; it is damaged or predates versioning".to_owned());
     };
+    let versions = versions.of_files();
     if !versions.contains(version) {
         return refused(format!("cannot be used: {}", versions.explain_unsupported(version)));
     }

@@ -35,13 +35,7 @@ impl Engine {
     /// # Errors
     /// [`StoreError::Unusable`], with the remedy.
     #[cfg(feature = "engine")]
-    pub fn open(world: &World, config: EngineConfig) -> Result<Self, StoreError> {
-        Self::open_with(world, config, &EngineOptions::default())
-    }
-
-    /// As [`Self::open`].
-    #[cfg(feature = "engine")]
-    pub fn open_with(
+    pub fn open(
         world: &World,
         config: EngineConfig,
         options: &EngineOptions,

@@ -42,7 +42,7 @@ fn settings(dir: &Path) -> EngineConfig {
 }
 
 fn open(world: &World, dir: &Path) -> Engine {
-    Engine::open(world, settings(dir)).unwrap()
+    Engine::open(world, settings(dir), &Default::default()).unwrap()
 }
 
 fn version(order: u64) -> BlockVersion {
@@ -117,7 +117,7 @@ fn crash_keeps_only_committed_writes() {
 fn reopen(world: &World, config: &EngineConfig) -> Result<Engine, StoreError> {
     let mut opened = None;
     block_until("the directory is unlocked", || {
-        let result = opened.insert(Engine::open(world, config.clone()));
+        let result = opened.insert(Engine::open(world, config.clone(), &Default::default()));
         !matches!(result, Err(StoreError::Unusable(reason)) if reason.contains("in use"))
     });
     opened.unwrap()
@@ -155,7 +155,7 @@ fn sector_writes_merge_with_their_page() {
 fn light_commit_journals_whole_blocks() {
     on_runtime(|world, dir| {
         let config = EngineConfig { light: 2 * BLOCK, ..settings(dir) };
-        let engine = Engine::open(world, config.clone()).unwrap();
+        let engine = Engine::open(world, config.clone(), &Default::default()).unwrap();
         write(&engine, 0, &pattern(2 * BLOCK, 1), 1);
         commit(&engine);
         assert_eq!(engine.usage().slots, 0);
@@ -325,7 +325,7 @@ fn fetch_and_install_keep_the_version() {
 fn foreign_or_locked_directory_is_refused() {
     on_runtime(|world, dir| {
         let engine = open(world, dir);
-        let again = Engine::open(world, settings(dir));
+        let again = Engine::open(world, settings(dir), &Default::default());
         let Err(StoreError::Unusable(result)) = again else {
             panic!("a locked directory was opened")
         };
@@ -379,7 +379,7 @@ fn empty_commit_does_not_sync() {
 fn while_written(check: impl Fn(&Engine) + Sync) {
     on_runtime(|world, dir| {
         let config = EngineConfig { noted: 1, ..settings(dir) };
-        let engine = Engine::open(world, config).unwrap();
+        let engine = Engine::open(world, config, &Default::default()).unwrap();
         let done = std::sync::atomic::AtomicBool::new(false);
         std::thread::scope(|scope| {
             for _ in 0..2 {

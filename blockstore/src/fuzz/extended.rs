@@ -1,4 +1,4 @@
-//! The decoders of extended requests and of the files of journal replicas.
+//! The decoders of the requests with a protobuf body, and of the files of journal replicas.
 
 use bytes::Bytes;
 
@@ -10,8 +10,12 @@ use crate::{
         hashes::{DigestLevel, HashRange},
     },
     protocol::{
-        bulk::extended_codec::{REPLY, decode_reply, decode_request, encode_reply, encode_request},
-        extended::{ExtendedReply, ExtendedRequest, JournalId, JournalOp},
+        bulk::{
+            decode_reply, decode_request, encode_reply, encode_request,
+            protobuf_codec::{REPLY, REQUEST},
+        },
+        journal::{JournalId, JournalOp},
+        request::{MemberRequest, Reply, Request},
     },
     quorum::Batch,
     server::journals::{
@@ -36,53 +40,53 @@ fn records() -> Vec<Record> {
 }
 
 pub(super) fn extended_request(input: &[u8]) -> Option<()> {
-    let request = decode_request(Bytes::copy_from_slice(input)).ok()?;
-    assert_eq!(decode_request(encode_request(request.clone())), Ok(request));
+    let request = decode_request(REQUEST, &[], Bytes::copy_from_slice(input)).ok()?;
+    assert_eq!(decode_request(REQUEST, &[], encode_request(&request).2), Ok(request));
     Some(())
 }
 
 pub(super) fn extended_requests() -> Vec<Vec<u8>> {
     let (group, chain, after) = (Group(3), ChainVersion(4), Some(BlockId::default()));
     let others = [
-        ExtendedRequest::Ping,
-        ExtendedRequest::HasRoom { may_use_reserve: true },
-        ExtendedRequest::ListChanges(ListChanges {
+        Request::Ping { is_padded: false },
+        Request::HasRoom { may_use_reserve: true },
+        Request::ListChanges(ListChanges {
             group,
             chain,
             comparison: Comparison::new(Some(Volume(1)), Volume(2), Granularity::Page),
             first_hash: 5,
         }),
-        ExtendedRequest::Digests {
+        Request::Member(MemberRequest::Digests {
             group,
             chain,
             level: DigestLevel::CHUNKS,
             ranges: vec![HashRange::ALL],
-        },
-        ExtendedRequest::ListChunks { group, chain, hashes: vec![5, 9], after },
+        }),
+        Request::Member(MemberRequest::List { group, chain, chunks: Some(vec![5, 9]), after }),
     ];
-    let journal = records().into_iter().map(|(id, op)| ExtendedRequest::Journal(id, op));
-    journal.chain(others).map(|request| encode_request(request).into()).collect()
+    let journal = records().into_iter().map(|(id, op)| Request::Journal(id, op));
+    journal.chain(others).map(|request| encode_request(&request).2.into()).collect()
 }
 
 pub(super) fn extended_reply(input: &[u8]) -> Option<()> {
     let reply = decode_reply(REPLY, &[], Bytes::copy_from_slice(input)).ok()?;
-    let (kind, header, body) = encode_reply(reply.clone());
+    let (kind, header, body) = encode_reply(&reply);
     assert_eq!(decode_reply(kind, &header, body), Ok(reply));
     Some(())
 }
 
 pub(super) fn extended_replies() -> Vec<Vec<u8>> {
     let replies = [
-        ExtendedReply::Digests(vec![(1, 8), (2, 9)]),
-        ExtendedReply::Latency(std::time::Duration::from_millis(3)),
-        ExtendedReply::Batches { batches: vec![BATCH], more: true, copied: 512 },
-        ExtendedReply::UnknownJournal,
-        ExtendedReply::Changes(ChangePage {
+        Reply::Digests(vec![(1, 8), (2, 9)]),
+        Reply::Latency { sync: std::time::Duration::from_millis(3), is_padded: false },
+        Reply::Batches { batches: vec![BATCH], more: true, copied: 512 },
+        Reply::UnknownJournal,
+        Reply::Changes(ChangePage {
             chunks: vec![ChangedChunk::new(0, vec![ChangedRange::new(4096, 8192, true)])],
             last_hash: 9,
         }),
     ];
-    replies.into_iter().map(|reply| encode_reply(reply).2.into()).collect()
+    replies.into_iter().map(|reply| encode_reply(&reply).2.into()).collect()
 }
 
 /// Takes the input as a whole file, and as the payload of a frame with a valid checksum.

@@ -31,7 +31,7 @@ pub(crate) enum Target {
 
 impl Volume {
     /// The highest volume number that can have snapshots.
-    pub const MAX_WITH_SNAPSHOTS: Self = Self(0xffff);
+    pub(crate) const MAX_WITH_SNAPSHOTS: Self = Self(0xffff);
     /// From here to [`Self::MAX_WITH_SNAPSHOTS`], volumes stay empty, and new volumes branch off them.
     pub(crate) const FIRST_EMPTY_BASE: Self = Self(0xf000);
 

@@ -11,13 +11,10 @@ use crate::{
     ids::{Group, GroupBits, Incarnation, ServerId, Volume},
     pb,
     protocol::{
-        empty_disk::{DiskReport, DiskVerdict, EmptyDiskPolicy},
+        empty_disk::{DiskReport, DiskVerdict},
         identity::{Claim, MapStatus},
         journal_loss::LossRequest,
-        link::{
-            Answer, Call, Chain, Checked, Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Notice,
-            Registration, Verdict,
-        },
+        link::{Call, Chain, Checked, Notice, Verdict},
         machines::{MachineReport, MachineStatus},
         settings::{Rates, Setting},
     },
@@ -180,7 +177,7 @@ pub enum Change {
     Remove(ServerId),
     /// Sets the number of copies, from one to five.
     Replicate(u8),
-    /// Cancels a drain. Refused until all coordinators support version 5.
+    /// Cancels a drain.
     Undrain(ServerId),
 }
 
@@ -229,26 +226,6 @@ pub struct MapReply(pub(crate) Option<pb::answer::What>);
 /// One coordinator's volume map. All but the leader answer [`MapError::NotLeader`].
 #[async_trait]
 pub trait MapService: Send + Sync {
-    /// Registers a block server; see [`crate::protocol::link::MapLink::register`].
-    async fn register(
-        &self,
-        registration: Registration,
-        deadline: Time,
-    ) -> Result<Incarnation, MapError>;
-
-    /// Renews a lease; see [`crate::protocol::link::MapLink::heartbeat`].
-    async fn heartbeat(&self, heartbeat: Heartbeat, deadline: Time)
-    -> Result<LeaseGrant, MapError>;
-
-    /// Long-polls for an update; see [`crate::protocol::link::MapLink::news`].
-    async fn news(
-        &self,
-        server: ServerId,
-        incarnation: Incarnation,
-        known: KnownVersions,
-        deadline: Time,
-    ) -> Result<Option<MapUpdate>, MapError>;
-
     /// Confirms fences; see [`crate::protocol::link::MapLink::confirm_fences`].
     async fn confirm(
         &self,
@@ -261,33 +238,20 @@ pub trait MapService: Send + Sync {
     /// Long-polls for a view newer than version `newer_than`; returns `None` at the deadline.
     async fn chart(&self, newer_than: u64, deadline: Time) -> Result<Option<MapView>, MapError>;
 
-    /// Fences a session. Returns once no server can act for the session.
+    /// Fences a session. Returns once no server can act for the session, and its writes are durable.
     async fn fence(&self, session: Fence, deadline: Time) -> Result<(), MapError>;
 
     /// As [`MapService::chart`], for a client that has version `known`.
-    async fn view_update(
-        &self,
-        known: u64,
-        deadline: Time,
-    ) -> Result<Option<ViewUpdate>, MapError> {
-        Ok(self.chart(known, deadline).await?.map(ViewUpdate::Whole))
-    }
-
-    /// As [`MapService::fence`]. Returns whether the servers also made the session's writes durable,
-    /// which those of version 4 do not.
-    async fn fence_and_flush(&self, session: Fence, deadline: Time) -> Result<bool, MapError> {
-        self.fence(session, deadline).await.map(|()| false)
-    }
+    async fn view_update(&self, known: u64, deadline: Time)
+    -> Result<Option<ViewUpdate>, MapError>;
 
     /// Handles an event of a block server; see [`crate::protocol::link::MapLink::notify`].
     async fn notify(
         &self,
-        _sender: (ServerId, Incarnation),
-        _notice: Notice,
-        _deadline: Time,
-    ) -> Result<Verdict, MapError> {
-        Ok(Verdict::Declined)
-    }
+        sender: (ServerId, Incarnation),
+        notice: Notice,
+        deadline: Time,
+    ) -> Result<Verdict, MapError>;
 
     /// Changes the set of servers or the number of copies.
     async fn change(&self, change: Change, deadline: Time) -> Result<(), MapError>;
@@ -303,222 +267,87 @@ pub trait MapService: Send + Sync {
     /// Lists all servers.
     async fn servers(&self, deadline: Time) -> Result<Vec<ServerInfo>, MapError>;
 
-    /// Executes a block server's call if the map satisfies the claim. The default suits a service
-    /// that never returns a stamp: it checks nothing.
-    async fn checked(
-        &self,
-        _claim: Claim,
-        call: Call,
-        deadline: Time,
-    ) -> Result<Checked, MapError> {
-        call_unchecked(self, call, deadline).await.map(Checked::from)
-    }
+    /// Executes a block server's call if the map satisfies the claim.
+    async fn checked(&self, claim: Claim, call: Call, deadline: Time) -> Result<Checked, MapError>;
 
     /// The identity of the map, the state of its volume and the servers that refuse it.
-    async fn status(&self, deadline: Time) -> Result<MapStatus, MapError> {
-        status_from_view(self, deadline).await
-    }
+    async fn status(&self, deadline: Time) -> Result<MapStatus, MapError>;
 
     /// Decides whether a block server may start on the reported directory.
-    async fn check_disk(
-        &self,
-        report: DiskReport,
-        deadline: Time,
-    ) -> Result<DiskVerdict, MapError> {
-        check_disk_from_servers(self, &report, deadline).await
-    }
+    async fn check_disk(&self, report: DiskReport, deadline: Time)
+    -> Result<DiskVerdict, MapError>;
 
     /// Lets the process that waits for the disk of `server` format its empty directory. Only the
     /// current leader knows of this consent, so repeat the call until the server has registered.
     /// Fails with [`MapError::NotYet`] while the old disk may hold the only copy of anything.
-    async fn replace_disk(&self, _server: ServerId, _deadline: Time) -> Result<(), MapError> {
-        Err(no_disk_replacement())
-    }
+    async fn replace_disk(&self, server: ServerId, deadline: Time) -> Result<(), MapError>;
 
     /// Changes the settings of the cluster.
-    async fn configure(&self, setting: Setting, deadline: Time) -> Result<(), MapError> {
-        configure_before_version_6(self, setting, deadline).await
-    }
+    async fn configure(&self, setting: Setting, deadline: Time) -> Result<(), MapError>;
 
     /// Records the bytes that a block server stores, and returns the cluster's limits.
     async fn report_usage(
         &self,
-        _sender: (ServerId, Incarnation),
-        _stored: u64,
-        _deadline: Time,
-    ) -> Result<Rates, MapError> {
-        Ok(Rates::default())
-    }
+        sender: (ServerId, Incarnation),
+        stored: u64,
+        deadline: Time,
+    ) -> Result<Rates, MapError>;
 
     /// Records the report of a machine's supervisor for a few seconds.
     async fn report_machine(
         &self,
-        _report: MachineReport,
-        _deadline: Time,
-    ) -> Result<MachineStatus, MapError> {
-        Ok(MachineStatus::default())
-    }
+        report: MachineReport,
+        deadline: Time,
+    ) -> Result<MachineStatus, MapError>;
 
     /// Checks that `directory` is the id of the registered directory of `server`, and that the
     /// server is not running.
     async fn check_adoption(
         &self,
-        _server: ServerId,
-        _directory: u128,
-        _deadline: Time,
-    ) -> Result<(), MapError> {
-        Err(needs_upgrade("adopting a disk"))
-    }
+        server: ServerId,
+        directory: u128,
+        deadline: Time,
+    ) -> Result<(), MapError>;
 
     /// Reports, accepts or acknowledges the loss of a journal's last commits. Returns whether the
     /// loss is accepted now.
-    async fn journal_loss(&self, _request: LossRequest, _deadline: Time) -> Result<bool, MapError> {
-        Err(no_losses())
-    }
+    async fn journal_loss(&self, request: LossRequest, deadline: Time) -> Result<bool, MapError>;
 
-    /// Records that the volume has a file system. Does nothing while the map has no id.
-    async fn mark_formatted(&self, _deadline: Time) -> Result<(), MapError> {
-        Ok(())
-    }
+    /// Records that the volume has a file system.
+    async fn mark_formatted(&self, deadline: Time) -> Result<(), MapError>;
 
     /// The current catalog of snapshots.
-    async fn catalog(&self, _deadline: Time) -> Result<Arc<Catalog>, MapError> {
-        Ok(Arc::default())
-    }
+    async fn catalog(&self, deadline: Time) -> Result<Arc<Catalog>, MapError>;
 
     /// The catalog of this replica, which may lag behind the leader's. The handle of a remote
     /// replica has an empty one.
-    fn local_catalog(&self) -> Arc<Catalog> {
-        Arc::default()
-    }
+    fn local_catalog(&self) -> Arc<Catalog>;
 
     /// Returns the newest published snapshot of `volume`, and asks for one at each `interval`. The
     /// request lasts for a minute.
     async fn follow(
         &self,
-        _volume: Volume,
-        _interval: Duration,
-        _deadline: Time,
-    ) -> Result<Publication, MapError> {
-        Err(no_snapshots())
-    }
+        volume: Volume,
+        interval: Duration,
+        deadline: Time,
+    ) -> Result<Publication, MapError>;
 
     /// Records the `report` of a read replica of `volume`, if any, and returns the latest one's age.
     async fn replicas(
         &self,
-        _volume: Volume,
-        _report: Option<super::replicas::ReplicaReport>,
-        _deadline: Time,
-    ) -> Result<super::replicas::ReplicaActivity, MapError> {
-        Err(no_snapshots())
-    }
+        volume: Volume,
+        report: Option<super::replicas::ReplicaReport>,
+        deadline: Time,
+    ) -> Result<super::replicas::ReplicaActivity, MapError>;
 
     /// Changes the snapshots of `volume`, and returns a catalog that includes the change.
     async fn snapshot(
         &self,
-        _volume: Volume,
-        _command: snapshot::Command,
-        _deadline: Time,
-    ) -> Result<Arc<Catalog>, MapError> {
-        Err(no_snapshots())
-    }
+        volume: Volume,
+        command: snapshot::Command,
+        deadline: Time,
+    ) -> Result<Arc<Catalog>, MapError>;
 
     /// Answers any request that has no method above.
-    async fn call(&self, _request: MapRequest, _deadline: Time) -> Result<MapReply, MapError> {
-        Err(needs_upgrade("this request"))
-    }
-}
-
-/// The error of a coordinator that does not support snapshots.
-pub(crate) fn no_snapshots() -> MapError {
-    MapError::Refused("a snapshot needs all coordinators to be upgraded and running".to_owned())
-}
-
-/// The error for a `feature` that some coordinator does not support.
-pub(crate) fn needs_upgrade(feature: &str) -> MapError {
-    MapError::Refused(format!("{feature} needs all coordinators to be upgraded and running"))
-}
-
-/// [`MapService::configure`] while a coordinator runs version 5 or older.
-pub(crate) async fn configure_before_version_6(
-    service: &(impl MapService + ?Sized),
-    setting: Setting,
-    deadline: Time,
-) -> Result<(), MapError> {
-    /// The weight that every new server got in those versions.
-    const WEIGHT: u32 = 100;
-    let Setting::AddServer { server, domain } = setting else {
-        // A follower redirects the caller here.
-        service.servers(deadline).await?;
-        return Err(needs_upgrade("this setting"));
-    };
-    service.change(Change::Add { server, weight: WEIGHT, domain }, deadline).await
-}
-
-/// The error of a leader that runs version 5 or older.
-pub(crate) fn no_disk_replacement() -> MapError {
-    MapError::Refused("replacing a disk needs upgraded coordinators".to_owned())
-}
-
-/// [`MapService::check_disk`] for a leader that runs version 5 or older. It knows no consent and no
-/// journals, so a disk is replaced only while all other servers run.
-pub(crate) async fn check_disk_from_servers(
-    service: &(impl MapService + ?Sized),
-    report: &DiskReport,
-    deadline: Time,
-) -> Result<DiskVerdict, MapError> {
-    if report.directory.is_some() {
-        return Ok(DiskVerdict::Start);
-    }
-    let mut used = service.servers(deadline).await?;
-    used.retain(|info| info.state != ServerState::Expected);
-    let own = used.iter().find(|info| info.server == report.server);
-    let is_out = |info: &&ServerInfo| {
-        info.server != report.server
-            && matches!(info.state, ServerState::Down | ServerState::Suspect)
-    };
-    Ok(match (report.policy, own) {
-        (EmptyDiskPolicy::ReplaceIfSafe | EmptyDiskPolicy::WaitIfUsed, None) => DiskVerdict::Start,
-        (EmptyDiskPolicy::ReplaceIfSafe, Some(own)) if own.state != ServerState::Down => {
-            return Err(MapError::NotYet(format!("block server {} still has a lease", own.server)));
-        }
-        (EmptyDiskPolicy::ReplaceIfSafe, Some(_)) => match used.iter().find(is_out) {
-            Some(info) => DiskVerdict::at_risk(&format!("block server {} is down", info.server)),
-            None => DiskVerdict::Start,
-        },
-        _ => DiskVerdict::needs_consent(report.server),
-    })
-}
-
-/// The error of a coordinator that cannot record a loss.
-pub(crate) fn no_losses() -> MapError {
-    MapError::Refused(
-        "accepting a loss needs all coordinators to be upgraded and running".to_owned(),
-    )
-}
-
-/// Executes a block server's call without checking a claim.
-pub(super) async fn call_unchecked(
-    service: &(impl MapService + ?Sized),
-    call: Call,
-    deadline: Time,
-) -> Result<Answer, MapError> {
-    Ok(match call {
-        Call::Register(new) => Answer::Registered(service.register(new, deadline).await?),
-        Call::Heartbeat(heartbeat) => {
-            Answer::Granted(service.heartbeat(heartbeat, deadline).await?)
-        }
-        Call::News(server, incarnation, known) => {
-            Answer::News(service.news(server, incarnation, known, deadline).await?)
-        }
-    })
-}
-
-/// The status of a map that has no id.
-pub(super) async fn status_from_view(
-    service: &(impl MapService + ?Sized),
-    deadline: Time,
-) -> Result<MapStatus, MapError> {
-    let view = service.chart(0, deadline).await?.ok_or(MapError::NotFormatted)?;
-    Ok(MapStatus { absent: view.absent, ..MapStatus::default() })
+    async fn call(&self, request: MapRequest, deadline: Time) -> Result<MapReply, MapError>;
 }

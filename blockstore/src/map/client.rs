@@ -204,7 +204,7 @@ impl MapClient {
     ///
     /// # Errors
     /// When no leader answered.
-    pub async fn poll_view(
+    pub(crate) async fn poll_view(
         &self,
         known: u64,
         deadline: Time,
@@ -224,18 +224,6 @@ impl MapClient {
     ) -> Result<Option<ViewUpdate>, MapError> {
         self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| async move {
             peer.view_update(known, limit).await
-        })
-        .await
-    }
-
-    /// Like [`Self::fence`]. Returns whether the session's writes are durable too.
-    pub(crate) async fn fence_and_flush(
-        &self,
-        session: Fence,
-        deadline: Time,
-    ) -> Result<bool, MapError> {
-        self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| async move {
-            peer.fence_and_flush(session, limit).await
         })
         .await
     }
@@ -299,7 +287,7 @@ impl MapClient {
     /// See [`MapService::report_machine`].
     ///
     /// # Errors
-    /// When no leader answered, or [`MapError::Refused`] by one that is older than version 6.
+    /// When no leader answered.
     pub async fn report_machine(
         &self,
         report: &MachineReport,
@@ -431,7 +419,7 @@ impl MapClient {
     /// See [`MapService::replicas`].
     ///
     /// # Errors
-    /// When no leader answered, or [`MapError::Refused`] if the leader is older than version 6.
+    /// When no leader answered.
     #[world::compile_once]
     pub async fn replicas(
         &self,

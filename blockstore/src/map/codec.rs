@@ -50,7 +50,9 @@ impl From<prost::DecodeError> for Malformed {
 }
 
 pub(crate) use checkpoint::{decode_map, encode_map};
-pub(crate) use command::{decode_command, decode_outcome, encode_command, encode_outcome};
+pub(crate) use command::{
+    decode_command, decode_outcome, encode_command, encode_outcome, is_known_command,
+};
 
 type Result<T> = std::result::Result<T, Malformed>;
 

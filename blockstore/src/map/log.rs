@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream::BoxStream};
-use replica::{Damaged, Host, Image, Index, Role, StateMachine};
+use replica::{Damaged, Host, Image, Index, Role, StateMachine, UnknownCommand};
 use tokio_stream::wrappers::WatchStream;
 use world::Time;
 
@@ -23,10 +23,6 @@ pub trait Log: Send + Sync {
     fn lead(&self) -> Result<u64, MapError>;
     /// Yields whenever a command is applied or the leader changes.
     fn moves(&self) -> BoxStream<'static, ()>;
-    /// The protocol version that all replicas support.
-    fn version(&self) -> wire::Version {
-        wire::VERSIONS.newest
-    }
 
     /// Tries to pass the leadership to another replica. Returns whether this node has lost it.
     async fn step_down(&self, _deadline: Time) -> bool {
@@ -34,7 +30,7 @@ pub trait Log: Send + Sync {
     }
 }
 
-/// Applies an encoded command. A malformed command changes nothing.
+/// Applies an encoded command. One with an invalid value changes nothing.
 pub(crate) fn apply(map: &mut Map, command: &[u8]) -> Bytes {
     let outcome =
         match (codec::decode_command(command), codec::identity::decode_leadership(command)) {
@@ -46,8 +42,8 @@ pub(crate) fn apply(map: &mut Map, command: &[u8]) -> Bytes {
 }
 
 impl StateMachine for Map {
-    fn apply(&mut self, _: Index, command: &[u8]) -> Bytes {
-        apply(self, command)
+    fn apply(&mut self, _: Index, command: &[u8]) -> Result<Bytes, UnknownCommand> {
+        codec::is_known_command(command).then(|| apply(self, command)).ok_or(UnknownCommand)
     }
 
     fn checkpoint(&self) -> Box<dyn Image> {
@@ -75,7 +71,7 @@ fn map_error(error: replica::Error) -> MapError {
 }
 
 #[async_trait]
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
+#[deny(clippy::missing_trait_methods, reason = "the defaults suit only test doubles")]
 impl Log for Replicated {
     async fn propose(&self, command: Bytes, deadline: Time) -> Result<Bytes, MapError> {
         self.0.propose(command, deadline).await.map_err(map_error)
@@ -106,10 +102,6 @@ impl Log for Replicated {
         let role = WatchStream::from_changes(self.0.role()).map(|_| ());
         let applied = WatchStream::from_changes(self.0.applied()).map(|_| ());
         futures_util::stream::select(role, applied).boxed()
-    }
-
-    fn version(&self) -> wire::Version {
-        self.0.version()
     }
 
     async fn step_down(&self, deadline: Time) -> bool {

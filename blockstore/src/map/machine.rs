@@ -65,7 +65,7 @@ pub(crate) enum Command {
         bits: GroupBits,
     },
     /// Like `Format`, but keeps `replication` even if there are fewer servers, and puts all servers
-    /// in one failure domain unless `domain` is empty. Needs version 5.
+    /// in one failure domain unless `domain` is empty.
     Create {
         cluster: u128,
         servers: BTreeSet<ServerId>,
@@ -99,7 +99,7 @@ pub(crate) enum Command {
     Fence(Fence),
     /// Prunes the fences that the watermark covers.
     PruneFences(FenceWatermark),
-    /// Advances the watermark, and drops the fences and the grants that it covers. Needs version 6.
+    /// Advances the watermark, and drops the fences and the grants that it covers.
     EndSessions(FenceWatermark),
     /// Requests space for a session. `available` is the space available to all sessions together.
     Grant { session: Fence, request: SpaceRequest, available: u64 },
@@ -107,26 +107,26 @@ pub(crate) enum Command {
     Split(GroupBits),
     /// The volume has a file system and must never be formatted again.
     MarkFormatted,
-    /// Changes the snapshots of a volume. Needs version 5.
+    /// Changes the snapshots of a volume.
     Snapshot(Volume, snapshot::Command),
-    /// Reserves spare epochs for a volume, if it needs them. Needs version 6 on all servers.
+    /// Reserves spare epochs for a volume, if it needs them.
     ReserveEpochs(Volume),
-    /// Lets a recovery continue without a read quorum, and records that. Needs version 6.
+    /// Lets a recovery continue without a read quorum, and records that.
     AcceptLoss(JournalLoss),
-    /// Deletes the record of a session's loss. Needs version 6.
+    /// Deletes the record of a session's loss.
     AcknowledgeLoss(Fence),
-    /// Changes the settings. `now` is the leader's time in seconds since 1970. Needs version 6.
+    /// Changes the settings. `now` is the leader's time in seconds since 1970.
     Configure { setting: Setting, now: i64 },
-    /// Sets the weights that the leader has derived from the disks. Needs version 6.
+    /// Sets the weights that the leader has derived from the disks.
     Reweight(Vec<NewWeight>),
-    /// Records how far the disks of these incarnations have advanced. Needs version 6.
+    /// Records how far the disks of these incarnations have advanced.
     RecordDiskVersions(Vec<DiskVersion>),
     /// A draining server is about to return, and keeps the copies that have not moved. Needs version 8,
     /// and is not needed after `KeepCopies`.
     ResumeDrain(ServerId),
-    /// Sets [`Map::keeps_copies`]. Needs version 9.
+    /// Sets [`Map::keeps_copies`].
     KeepCopies,
-    /// The server lacks the space for its backfill, and those in `with_room` do not. Needs version 9.
+    /// The server lacks the space for its backfill, and those in `with_room` do not.
     Bypass { server: ServerId, with_room: BTreeSet<ServerId> },
 }
 
@@ -178,7 +178,7 @@ pub struct Map {
     pub(crate) volumes: BTreeMap<Volume, String>,
     /// The space granted to each session, in bytes of user data.
     pub(crate) grants: Grants,
-    /// `None` until all coordinators run version 5.
+    /// `None` in a map of version 4.
     pub(crate) history: Option<History>,
     /// The servers that had registered and were removed since the map has had a history.
     pub(crate) removed: BTreeSet<ServerId>,

@@ -30,6 +30,7 @@ mod pending_fence;
 mod polls;
 mod prune;
 mod publications;
+mod renewals;
 mod repairs;
 mod reports;
 mod requests;
@@ -79,8 +80,6 @@ struct LeaderState {
     waiting: disks::Waiting,
     rolled_back: rollbacks::RolledBack,
     balancer: balancer::Balancer,
-    /// This leader has proposed the creation of the map, and has yet to give it its settings.
-    creates_map: bool,
     /// When this leadership began.
     since: Time,
     leases: leases::Leases,
@@ -95,12 +94,6 @@ struct LeaderState {
     followers: followers::Followers,
     blocked_recoveries: losses::BlockedRecoveries,
 }
-
-/// The version from which on commands carry the leadership, and the map has an id.
-const MAP_ID_VERSION: wire::Version = wire::Version(5);
-
-/// The version from which on the map has settings.
-const SETTINGS_VERSION: wire::Version = wire::Version(6);
 
 /// The volume map's service on one coordinator.
 pub struct MapServer {
@@ -227,7 +220,7 @@ impl MapServer {
     }
 
     /// Checks that this node is the leader, and resets the volatile state in a new term. Creates
-    /// the map if there is none, and gives it an id once all coordinators know version 5.
+    /// the map if there is none, and gives an id to a map of version 4.
     async fn init_leader(&self, deadline: Time) -> Result<(), MapError> {
         let term = self.map.log.lead()?;
         {
@@ -240,15 +233,10 @@ impl MapServer {
             }
         }
         let (cluster, has_id) = self.map.read(|map| (map.cluster, map.history.is_some()));
-        if cluster == Some(self.config.cluster)
-            && (has_id || self.map.log.version() < MAP_ID_VERSION)
-        {
-            return self.enable_weights_of_new_map(deadline).await;
+        if cluster != Some(self.config.cluster) || !has_id {
+            self.propose(&self.initial_command(cluster.is_some()), deadline).await?;
         }
-        let command = self.initial_command(cluster.is_some())?;
-        self.leader.lock().creates_map |= cluster.is_none();
-        self.propose(&command, deadline).await?;
-        self.enable_weights_of_new_map(deadline).await
+        self.weigh_new_map(deadline).await
     }
 
     /// Whether a chain waits for a server that is down, by this replica's copy of the map.
@@ -281,10 +269,9 @@ impl MapServer {
     }
 
     async fn propose(&self, command: &Command, deadline: Time) -> Result<u64, MapError> {
-        let leadership =
-            (self.map.log.version() >= MAP_ID_VERSION).then(|| self.leader.lock().leadership);
-        let reply =
-            self.map.log.propose(codec::encode_command(command, leadership), deadline).await?;
+        let entry = codec::encode_command(command, Some(self.leader.lock().leadership));
+        codec::decode_command(&entry).map_err(|error| MapError::Refused(error.to_string()))?;
+        let reply = self.map.log.propose(entry, deadline).await?;
         self.map.wake_polls();
         codec::decode_outcome(&reply)?
     }

@@ -13,29 +13,26 @@ use wire::{
     Identity, Role,
     auth::{Denied, Principal},
     bulk::{Client, Message},
-    rights::MAIN_VOLUME,
 };
 use world::{Address, Time, World};
 
 use crate::{
-    disk::Fence,
-    ids::{ChainVersion, Group, ServerId, Volume},
+    ids::ServerId,
     protocol::{
-        codec as typed,
-        extended::{ExtendedReply, ExtendedRequest},
-        message::{Dial, MAX_BODY, Refusal, Reply, Request, Service, Unanswered},
-        request::{ServerReply, ServerRequest},
+        message::{MAX_BODY, Malformed, Refusal},
+        request::{Read, Reply, Request},
+        service::{Dial, LocalService, Service, Unanswered},
     },
 };
 
 mod access;
 mod changes_codec;
 mod codec;
-pub(crate) mod extended_codec;
+pub(crate) mod protobuf_codec;
 #[cfg(test)]
 mod tests;
 
-pub use codec::{Malformed, decode_reply, decode_request, encode_reply, encode_request};
+pub use codec::{decode_reply, decode_request, encode_reply, encode_request};
 
 /// Size of the timeout that precedes a request's header: the milliseconds left when it was sent.
 const TIMEOUT_BYTES: usize = 4;
@@ -46,22 +43,19 @@ const MAX_REQUEST: u32 = 2 * MAX_BODY as u32;
 /// stalled chain can fill the flow-control window of the other connections.
 pub(crate) const PRIORITY_HOP: usize = usize::MAX;
 
-/// The body that marks a read as [`Service::read_unverified`]. Servers of version 4 ignore the body
-/// of a read, and verify the pages.
+/// The body that marks a read as [`Service::read_unverified`].
 const UNVERIFIED: &[u8] = &[1];
 
 /// Adapts a block server to `wire::bulk::serve`.
 pub struct BulkService {
     world: World,
-    service: Arc<dyn Service>,
+    service: Arc<dyn LocalService>,
 }
 
 /// A decoded request.
 struct Call {
-    request: ServerRequest,
+    request: Request,
     deadline: Time,
-    /// Only block servers may send the request.
-    is_internal: bool,
     /// The body is [`UNVERIFIED`].
     is_unverified: bool,
 }
@@ -69,21 +63,15 @@ struct Call {
 impl BulkService {
     /// Serves `service`.
     #[must_use]
-    pub fn new(world: &World, service: Arc<dyn Service>) -> Self {
+    pub fn new(world: &World, service: Arc<dyn LocalService>) -> Self {
         Self { world: world.clone(), service }
     }
 
     fn decode(&self, message: Message) -> Result<Call, Malformed> {
         let (deadline, header) = self.split_head(&message.head)?;
         let is_unverified = message.body == UNVERIFIED;
-        let (is_internal, request) = if message.kind == extended_codec::REQUEST {
-            let request = extended_codec::decode_request(message.body)?;
-            (request.is_internal(), typed::decode_extended_request(request))
-        } else {
-            let request = decode_request(message.kind, header, message.body)?;
-            (request.is_internal(), typed::decode_request(request))
-        };
-        Ok(Call { request, deadline, is_internal, is_unverified })
+        let request = decode_request(message.kind, header, message.body)?;
+        Ok(Call { request, deadline, is_unverified })
     }
 
     /// Returns the deadline of a request, and its header.
@@ -94,33 +82,33 @@ impl BulkService {
     }
 
     async fn execute(&self, peer: Identity, call: Call) -> Message {
-        if call.is_internal && peer.role != Role::Block {
+        if call.request.is_internal() && peer.role != Role::Block {
             return invalid("only block servers may send this request");
         }
         let reply = match call.request {
-            ServerRequest::Read(read) if call.is_unverified => {
-                typed::read_unverified(&*self.service, read, call.deadline).await
+            Request::Read(read) if call.is_unverified => {
+                self.service.read_unverified(read, call.deadline).await
             }
-            request => typed::call(&*self.service, request, call.deadline).await,
+            request => self.service.call(request, call.deadline).await,
         };
-        to_message(reply.unwrap_or_else(|error| {
+        to_message(&reply.unwrap_or_else(|error| {
             tracing::debug!(%error, "block request failed without a reply");
-            ServerReply::Refused(Refusal::NotReady)
+            Reply::Refused(Refusal::NotReady)
         }))
     }
 }
 
-fn to_message(reply: ServerReply) -> Message {
-    let (kind, head, body) = extended_codec::encode_reply(typed::encode_extended_reply(reply));
+fn to_message(reply: &Reply) -> Message {
+    let (kind, head, body) = encode_reply(reply);
     Message { kind, head, body }
 }
 
 fn invalid(reason: &str) -> Message {
-    to_message(ServerReply::Refused(Refusal::Invalid(reason.to_owned())))
+    to_message(&Reply::Refused(Refusal::Invalid(reason.to_owned())))
 }
 
 #[async_trait]
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
+#[deny(clippy::missing_trait_methods, reason = "the defaults suit only test doubles")]
 impl wire::bulk::Service for BulkService {
     async fn call(&self, peer: Identity, request: Message) -> Message {
         match self.decode(request) {
@@ -140,7 +128,7 @@ impl wire::bulk::Service for BulkService {
             Err(error) => return Ok(invalid(&error.to_string())),
         };
         Ok(match access::check(principal, &call.request, &*self.service)? {
-            Some(refusal) => to_message(ServerReply::Refused(refusal)),
+            Some(refusal) => to_message(&Reply::Refused(refusal)),
             None => self.execute(peer, call).await,
         })
     }
@@ -192,7 +180,7 @@ impl Remote {
         let body = marker.map_or(body, Bytes::from_static);
         let message = Message { kind, head: self.head(&header, deadline), body };
         // Each member verifies the page checksums of a write before it applies the write.
-        let is_checksummed = matches!(request, Request::Mutate { .. } | Request::Forward { .. });
+        let is_checksummed = matches!(request, Request::Mutate { .. } | Request::Forward(..));
         match self.client.call_patiently(message, deadline, is_checksummed).await {
             Ok(reply) => decode_reply(reply.kind, &reply.head, reply.body)
                 .map_err(|malformed| Unanswered(malformed.to_string())),
@@ -205,44 +193,13 @@ impl Remote {
 }
 
 #[async_trait]
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Service for Remote {
     async fn call(&self, request: Request, deadline: Time) -> Result<Reply, Unanswered> {
         self.send(request, None, deadline).await
     }
 
-    async fn read_unverified(&self, read: Request, deadline: Time) -> Result<Reply, Unanswered> {
-        let marker = matches!(read, Request::Read { .. }).then_some(UNVERIFIED);
-        self.send(read, marker, deadline).await
-    }
-
-    async fn call_extended(
-        &self,
-        request: ExtendedRequest,
-        deadline: Time,
-    ) -> Result<ExtendedReply, Unanswered> {
-        let (head, body) = (self.head(&[], deadline), extended_codec::encode_request(request));
-        let message = Message { kind: extended_codec::REQUEST, head, body };
-        match self.client.call_patiently(message, deadline, false).await {
-            Ok(reply) => extended_codec::decode_reply(reply.kind, &reply.head, reply.body)
-                .map_err(|malformed| Unanswered(malformed.to_string())),
-            Err(error) if error.is_denied() => Ok(Refusal::Invalid(error.to_string()).into()),
-            Err(error) => Err(Unanswered(error.to_string())),
-        }
-    }
-
-    // The access check runs in the server's process, so no message asks for the following.
-
-    fn chain_members(&self, _: Group, _: ChainVersion) -> Result<Vec<ServerId>, Refusal> {
-        Ok(Vec::new())
-    }
-
-    fn is_fenced(&self, _: Fence) -> bool {
-        false
-    }
-
-    fn volume_name(&self, _: Volume) -> Result<String, Refusal> {
-        Ok(MAIN_VOLUME.to_owned())
+    async fn read_unverified(&self, read: Read, deadline: Time) -> Result<Reply, Unanswered> {
+        self.send(Request::Read(read), Some(UNVERIFIED), deadline).await
     }
 }
 
@@ -300,7 +257,7 @@ impl ConnectionPool {
     }
 }
 
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
+#[deny(clippy::missing_trait_methods, reason = "the defaults suit only test doubles")]
 impl Dial for ConnectionPool {
     fn dial(&self, server: ServerId, address: &Address) -> Arc<dyn Service> {
         self.dial_hop(server, address, 0)
@@ -334,33 +291,13 @@ impl PooledService {
 }
 
 #[async_trait]
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
+#[deny(clippy::missing_trait_methods, reason = "the defaults suit only test doubles")]
 impl Service for PooledService {
     async fn call(&self, request: Request, deadline: Time) -> Result<Reply, Unanswered> {
         self.service().call(request, deadline).await
     }
 
-    async fn read_unverified(&self, read: Request, deadline: Time) -> Result<Reply, Unanswered> {
+    async fn read_unverified(&self, read: Read, deadline: Time) -> Result<Reply, Unanswered> {
         self.service().read_unverified(read, deadline).await
-    }
-
-    async fn call_extended(
-        &self,
-        request: ExtendedRequest,
-        deadline: Time,
-    ) -> Result<ExtendedReply, Unanswered> {
-        self.service().call_extended(request, deadline).await
-    }
-
-    fn chain_members(&self, group: Group, chain: ChainVersion) -> Result<Vec<ServerId>, Refusal> {
-        self.service().chain_members(group, chain)
-    }
-
-    fn is_fenced(&self, session: Fence) -> bool {
-        self.service().is_fenced(session)
-    }
-
-    fn volume_name(&self, volume: Volume) -> Result<String, Refusal> {
-        self.service().volume_name(volume)
     }
 }

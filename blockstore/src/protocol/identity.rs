@@ -55,8 +55,6 @@ pub struct Claim {
     pub inventory: Option<Arc<Inventory>>,
     /// The part of the hash space that the server has listed so far, in units of 2^-16.
     pub scanned: u16,
-    /// The server supports snapshots.
-    pub knows_epochs: bool,
 }
 
 /// A running block server that refuses the map.
@@ -74,7 +72,7 @@ pub struct MapRefusal {
 /// Whether the map can be used, and whether its volume may be formatted.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct MapStatus {
-    /// The current version. `None` until all coordinators run version 5.
+    /// The current version. `None` until the map has its id.
     pub stamp: Option<Stamp>,
     /// The map records that its volume has a file system; otherwise the volume is new.
     pub formatted: bool,

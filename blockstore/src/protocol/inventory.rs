@@ -7,7 +7,7 @@ use world::Address;
 
 use crate::{
     ids::{BlockId, BlockVersion, ChainVersion, Group, GroupBits, ServerId, combine},
-    protocol::{chain_record::ChainRecord, extended::JournalId},
+    protocol::{chain_record::ChainRecord, journal::JournalId},
 };
 
 /// Why block servers and clients get no service while the map is rebuilt.

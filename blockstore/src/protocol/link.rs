@@ -176,7 +176,7 @@ pub enum Answer {
 pub struct Checked {
     /// The result.
     pub answer: Answer,
-    /// At least as new as the answer. `None` until all coordinators run version 5.
+    /// At least as new as the answer. `None` until the map has its id.
     pub stamp: Option<Stamp>,
     /// The map is new and some of its servers have not registered. Those servers may hold the data
     /// of another map, so an empty server must not record the stamp yet.
@@ -208,9 +208,6 @@ pub enum Notice {
     /// [`Verdict::Accepted`] means that no recovery needs the replica. The watermark alone does not
     /// prove that, because a disaster recovery raises it before it replays the journals.
     AbandonedJournal(Fence),
-    /// The server does not support the newest catalogs. The map's RPC service sends this for it,
-    /// before each of its heartbeats.
-    RunsEarlierRelease,
     /// The disk of this server has made no progress for several seconds, while others have.
     /// [`Verdict::Accepted`] means that it is out of its chains for as long as such notices continue.
     StalledPeer(ServerId),
@@ -235,39 +232,12 @@ pub enum Verdict {
 /// The volume map, as a block server sees it.
 #[async_trait]
 pub trait MapLink: Send + Sync {
-    /// Asks whether the server may start on the reported directory. The default suits a link whose
-    /// servers never lose their disks.
+    /// Asks whether the server may start on the reported directory.
     async fn check_disk(
         &self,
-        _report: DiskReport,
-        _deadline: Time,
-    ) -> Result<DiskVerdict, LinkError> {
-        Ok(DiskVerdict::Start)
-    }
-
-    /// Registers the server and returns its incarnation. Idempotent.
-    async fn register(
-        &self,
-        registration: Registration,
+        report: DiskReport,
         deadline: Time,
-    ) -> Result<Incarnation, LinkError>;
-
-    /// Reports the server's state and renews its lease.
-    async fn heartbeat(
-        &self,
-        heartbeat: Heartbeat,
-        deadline: Time,
-    ) -> Result<LeaseGrant, LinkError>;
-
-    /// Long-polls for an update newer than `known`; returns `None` at `deadline`. A new fence must
-    /// end the poll immediately.
-    async fn news(
-        &self,
-        server: ServerId,
-        incarnation: Incarnation,
-        known: KnownVersions,
-        deadline: Time,
-    ) -> Result<Option<MapUpdate>, LinkError>;
+    ) -> Result<DiskVerdict, LinkError>;
 
     /// Confirms all fences up to and including list version `fences`: no chain that this server
     /// heads has a mutation of those sessions in flight or unflushed, or will admit one.
@@ -282,39 +252,20 @@ pub trait MapLink: Send + Sync {
     /// Reports an event of this incarnation. Idempotent.
     async fn notify(
         &self,
-        _sender: (ServerId, Incarnation),
-        _notice: Notice,
-        _deadline: Time,
-    ) -> Result<Verdict, LinkError> {
-        Ok(Verdict::Declined)
-    }
+        sender: (ServerId, Incarnation),
+        notice: Notice,
+        deadline: Time,
+    ) -> Result<Verdict, LinkError>;
 
     /// Reports the bytes that the server stores, and returns the cluster's limits.
     async fn report_usage(
         &self,
-        _sender: (ServerId, Incarnation),
-        _stored: u64,
-        _deadline: Time,
-    ) -> Result<Rates, LinkError> {
-        Ok(Rates::default())
-    }
-
-    /// Executes a call if the map satisfies the claim. The default suits a link that never returns
-    /// a stamp: it checks nothing.
-    async fn checked(
-        &self,
-        _claim: Claim,
-        call: Call,
+        sender: (ServerId, Incarnation),
+        stored: u64,
         deadline: Time,
-    ) -> Result<Checked, LinkError> {
-        Ok(Checked::from(match call {
-            Call::Register(new) => Answer::Registered(self.register(new, deadline).await?),
-            Call::Heartbeat(heartbeat) => {
-                Answer::Granted(self.heartbeat(heartbeat, deadline).await?)
-            }
-            Call::News(server, incarnation, known) => {
-                Answer::News(self.news(server, incarnation, known, deadline).await?)
-            }
-        }))
-    }
+    ) -> Result<Rates, LinkError>;
+
+    /// Executes a call if the map satisfies the claim.
+    async fn checked(&self, claim: Claim, call: Call, deadline: Time)
+    -> Result<Checked, LinkError>;
 }

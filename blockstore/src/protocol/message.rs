@@ -1,19 +1,12 @@
-//! Requests to block servers and their replies: client I/O, replication along a chain, resync and
-//! backfill. [`super::bulk`] encodes and transports them.
-
-pub mod extended;
+//! The parts of the [requests](super::request) to block servers and of their replies.
 
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
-use world::{Address, Time};
 
 use crate::{
     disk::{BLOCK, CHUNK, Fence, PAGE, SECTOR, Space},
-    ids::{
-        BlockId, BlockVersion, ChainVersion, Group, Incarnation, Order, Sequence, ServerId, Volume,
-    },
+    ids::{BlockId, BlockVersion, ChainVersion, Incarnation, Sequence, ServerId, Volume},
 };
 
 /// Limit on the body of a request or reply, in bytes.
@@ -90,123 +83,6 @@ pub enum Freshness {
     Any,
 }
 
-/// A request to a block server. A server whose version of the group's chain differs from `chain`
-/// refuses with [`Refusal::Stale`].
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Request {
-    /// Reads from one chunk, at any member. Reply: [`Reply::Data`].
-    Read {
-        /// The group.
-        group: Group,
-        /// The chain version.
-        chain: ChainVersion,
-        /// The volume.
-        volume: Volume,
-        /// The first byte; a multiple of a sector.
-        offset: u64,
-        /// The length: whole sectors within one chunk, at most [`MAX_BODY`].
-        length: u32,
-        /// The consistency level.
-        freshness: Freshness,
-    },
-    /// A mutation, sent to the head. Reply: [`Reply::Done`].
-    Mutate {
-        /// The group.
-        group: Group,
-        /// The chain version.
-        chain: ChainVersion,
-        /// Identifies the mutation.
-        ticket: Ticket,
-        /// The write or discard.
-        change: Change,
-    },
-    /// Makes all acknowledged mutations of the groups durable; sent to every member. Reply:
-    /// [`Reply::Done`], or the first refusal.
-    Flush {
-        /// The groups, each with the version that the sender's writes were acknowledged under.
-        groups: Vec<(Group, ChainVersion)>,
-    },
-    /// Passes an ordered mutation to a member's successor. Reply: [`Reply::Done`], once that member
-    /// and all its successors have the mutation.
-    Forward {
-        /// The group.
-        group: Group,
-        /// The chain version.
-        chain: ChainVersion,
-        /// The position assigned by the head.
-        order: Order,
-        /// The client's ticket.
-        ticket: Ticket,
-        /// The write or discard.
-        change: Change,
-    },
-    /// Asks the tail for its last applied mutation. Reply: [`Reply::Applied`].
-    Applied {
-        /// The group.
-        group: Group,
-        /// The chain version.
-        chain: ChainVersion,
-    },
-    /// Lists a replica's blocks for a resync or backfill; sent by the head. Reply:
-    /// [`Reply::Blocks`].
-    List {
-        /// The group.
-        group: Group,
-        /// The chain version. A member that answers also refuses older versions.
-        chain: ChainVersion,
-        /// List the blocks after this one, ordered by (hash, volume, block).
-        after: Option<BlockId>,
-    },
-    /// Reads a whole block, to copy it to another replica. Reply: [`Reply::Block`].
-    Fetch {
-        /// The group.
-        group: Group,
-        /// The chain version.
-        chain: ChainVersion,
-        /// The block.
-        block: BlockId,
-    },
-    /// Replaces a whole block. Reply: [`Reply::Done`].
-    Install {
-        /// The group.
-        group: Group,
-        /// The chain version.
-        chain: ChainVersion,
-        /// The block.
-        block: BlockId,
-        /// The new content.
-        content: BlockContent,
-    },
-    /// Ends a resync and starts serving; sent by the head. Reply: [`Reply::Done`], once the
-    /// installed blocks are durable.
-    Serve {
-        /// The group.
-        group: Group,
-        /// The chain version.
-        chain: ChainVersion,
-        /// The deduplication records of all authoritative members.
-        seen: Vec<DedupRecord>,
-    },
-    /// Asks for the server's status. Reply: [`Reply::Status`].
-    Status,
-}
-
-impl Request {
-    /// Whether only block servers may send this request.
-    #[must_use]
-    pub fn is_internal(&self) -> bool {
-        match self {
-            Self::Read { .. } | Self::Mutate { .. } | Self::Flush { .. } | Self::Status => false,
-            Self::Forward { .. }
-            | Self::Applied { .. }
-            | Self::List { .. }
-            | Self::Fetch { .. }
-            | Self::Install { .. }
-            | Self::Serve { .. } => true,
-        }
-    }
-}
-
 /// The content of a block: its valid pages, concatenated, and their checksums.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct BlockContent {
@@ -225,7 +101,7 @@ pub struct BlockContent {
 impl BlockContent {
     /// Replaces lost pages with the good pages of another copy of the same version. Both copies
     /// must be well formed.
-    pub fn repair_from(&mut self, other: &Self) {
+    pub(crate) fn repair_from(&mut self, other: &Self) {
         if other.version != self.version || other.pages & self.lost == 0 {
             return;
         }
@@ -233,7 +109,7 @@ impl BlockContent {
     }
 
     /// Replaces lost pages with the good or zero pages of an older version.
-    pub fn fall_back(&mut self, older: &Self) {
+    pub(crate) fn fall_back(&mut self, older: &Self) {
         if self.lost & !older.lost != 0 {
             let mut merged = self.merged(older);
             merged.lost &= older.lost;
@@ -372,56 +248,6 @@ impl Tombstone {
     }
 }
 
-/// A block server's reply. Most replies carry the server's chain version.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Reply {
-    /// The result of a read.
-    Data {
-        /// The chain version.
-        chain: ChainVersion,
-        /// CRC32C of the part that falls in each page, in order; empty if `body` is.
-        sums: Vec<u32>,
-        /// The bytes; empty if all of the range is zeros.
-        body: Bytes,
-    },
-    /// The request succeeded.
-    Done {
-        /// The chain version (for a flush: of its last group).
-        chain: ChainVersion,
-    },
-    /// The tail's progress.
-    Applied {
-        /// The chain version.
-        chain: ChainVersion,
-        /// The last mutation that the tail applied.
-        order: Order,
-    },
-    /// One page of a group's block list.
-    Blocks {
-        /// The chain version.
-        chain: ChainVersion,
-        /// Blocks and their versions, in order.
-        blocks: Vec<(BlockId, BlockVersion)>,
-        /// More blocks follow.
-        more: bool,
-        /// The member's deduplication records; sent with the last page only.
-        seen: Vec<DedupRecord>,
-        /// The member's tombstones; sent with the first page only.
-        swept: Vec<Tombstone>,
-    },
-    /// The content of a block.
-    Block {
-        /// The chain version.
-        chain: ChainVersion,
-        /// The content; without pages if the block does not exist.
-        content: BlockContent,
-    },
-    /// The server's status.
-    Status(ServerStatus),
-    /// The request was refused.
-    Refused(Refusal),
-}
-
 /// The reason for refusing a request.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Refusal {
@@ -489,81 +315,6 @@ pub struct ServerStatus {
     pub lease_left_ms: u64,
 }
 
-/// A call got no reply: it was not sent, was lost, or timed out. The request may have been
-/// executed.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("no reply: {0}")]
-pub struct Unanswered(pub String);
-
-/// A block server, as clients and other block servers see it.
-#[async_trait]
-pub trait Service: Send + Sync {
-    /// Sends a request and waits for the reply until `deadline`, on the caller's clock. The time in
-    /// which the request or its reply waits in a queue that advances need not count.
-    async fn call(&self, request: Request, deadline: Time) -> Result<Reply, Unanswered>;
-
-    /// As [`Service::call`], for a [`Request::Read`] whose caller verifies the checksums in the
-    /// reply. The server may send stored pages without verifying them. After a mismatch the caller
-    /// repeats the read with [`Service::call`], so that the server detects and repairs the damage.
-    async fn read_unverified(&self, read: Request, deadline: Time) -> Result<Reply, Unanswered> {
-        self.call(read, deadline).await
-    }
-
-    /// As [`Service::call`], for a request that version 4 does not know. The default answers as a
-    /// server of that version does.
-    async fn call_extended(
-        &self,
-        _request: extended::ExtendedRequest,
-        _deadline: Time,
-    ) -> Result<extended::ExtendedReply, Unanswered> {
-        Ok(Refusal::Invalid("unknown request".to_owned()).into())
-    }
-
-    /// The members of version `chain` of a group's chain. Over TLS, only they may send this server
-    /// replication requests. The handle of a remote server knows none.
-    ///
-    /// # Errors
-    /// [`Refusal::Stale`] unless the server has that version.
-    fn chain_members(&self, _: Group, _chain: ChainVersion) -> Result<Vec<ServerId>, Refusal> {
-        Ok(Vec::new())
-    }
-
-    /// Whether this server refuses `session`. The handle of a remote server answers `false`.
-    fn is_fenced(&self, _session: Fence) -> bool {
-        false
-    }
-
-    /// The name under which the right to use `volume` is granted. The handle of a remote server
-    /// knows only the main volume.
-    ///
-    /// # Errors
-    /// If the server knows no such snapshot or named volume.
-    fn volume_name(&self, _: Volume) -> Result<String, Refusal> {
-        Ok(wire::rights::MAIN_VOLUME.to_owned())
-    }
-}
-
-/// Connects to block servers, in this process or remote.
-pub trait Dial: Send + Sync {
-    /// Returns a handle for `server` at `address`. Never blocks: the first call connects. Repeated
-    /// dials may return the same handle.
-    fn dial(&self, server: ServerId, address: &Address) -> std::sync::Arc<dyn Service>;
-
-    /// Like [`Dial::dial`], for forwarding a mutation that has already travelled `hops` hops (zero
-    /// at the head).
-    ///
-    /// Each hop count needs its own flow-control window. A forward waits for the next hop, so
-    /// chains that form a cycle would deadlock on a shared window.
-    fn dial_hop(
-        &self,
-        server: ServerId,
-        address: &Address,
-        _hops: usize,
-    ) -> std::sync::Arc<dyn Service> {
-        self.dial(server, address)
-    }
-}
-
 /// CRC32C, the checksum of pages.
 #[must_use]
 pub fn checksum(bytes: &[u8]) -> u32 {
@@ -586,3 +337,8 @@ pub fn page_sums(offset: u64, bytes: &[u8]) -> Vec<u32> {
     sums.extend(rest.chunks(PAGE as usize).map(checksum));
     sums
 }
+
+/// The bytes are not a valid message.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("malformed block message")]
+pub struct Malformed;

@@ -8,17 +8,18 @@ use crate::{
 
 /// One entry in the order of a chain.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Mutation {
+pub enum Mutation {
     /// A client's write or discard.
     Data(Change),
+    /// A barrier.
     Barrier(Barrier),
+    /// A purge.
     Purge(Purge),
-    GarbageSummary(GarbageSummary),
 }
 
 /// Changes nothing. Each member accepts it only once it has `revision` of the catalog.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Barrier {
+pub struct Barrier {
     /// The base volume.
     pub(crate) volume: Volume,
     pub(crate) revision: u32,
@@ -29,7 +30,7 @@ pub(crate) struct Barrier {
 
 /// Deletes the versions that some blocks of one chunk have in one epoch.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Purge {
+pub struct Purge {
     /// The base volume.
     pub(crate) volume: Volume,
     pub(crate) epoch: u32,
@@ -41,20 +42,11 @@ pub(crate) struct Purge {
     pub(crate) durable: bool,
 }
 
-/// Where a group may have garbage. Only heads before version 9 send it, and members now ignore it.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct GarbageSummary {
-    /// The catalog's removals as of the last pass over the whole group.
-    pub(crate) scanned: u64,
-    /// The hashes of the chunks that are still to be examined.
-    pub(crate) chunks: Vec<u64>,
-}
-
 impl Mutation {
     pub(crate) const fn data(&self) -> Option<&Change> {
         match self {
             Self::Data(change) => Some(change),
-            Self::Barrier(_) | Self::Purge(_) | Self::GarbageSummary(_) => None,
+            Self::Barrier(_) | Self::Purge(_) => None,
         }
     }
 
@@ -71,7 +63,7 @@ impl Mutation {
             }
             Self::Barrier(barrier) => barrier.chunk.map(|chunk| chunk_hash(barrier.volume, chunk)),
             Self::Purge(purge) => purge.durable.then(|| chunk_hash(purge.volume, purge.chunk)),
-            Self::Data(Change::Discard(_)) | Self::GarbageSummary(_) => None,
+            Self::Data(Change::Discard(_)) => None,
         }
     }
 }

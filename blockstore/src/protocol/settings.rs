@@ -1,4 +1,4 @@
-//! The settings that an operator changes for the whole cluster while it serves. They need version 6.
+//! The settings that an operator changes for the whole cluster while it serves.
 
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ pub enum Setting {
     /// [rolled-back servers](crate::map::RolledBackServer). Newer copies are then overwritten.
     AcceptRollback(Vec<ServerId>),
     /// Copies the data of the servers that are down to the others now, also to failure domains that have
-    /// a copy. Servers in maintenance keep their replicas. Needs version 9.
+    /// a copy. Servers in maintenance keep their replicas.
     ReplaceAbsent,
 }
 

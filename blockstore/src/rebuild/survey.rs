@@ -16,16 +16,13 @@ use crate::{
     map::{
         Change, LossRequest, MapError, MapService, MapView, Publication, ReplicaActivity,
         ReplicaReport, ServerInfo, ViewUpdate,
-        api::{MapReply, MapRequest, check_disk_from_servers},
+        api::{MapReply, MapRequest},
     },
     protocol::{
         empty_disk::{DiskReport, DiskVerdict},
         identity::{Claim, MapStatus, Stamp},
         inventory::{Inventory, REBUILD_IN_PROGRESS},
-        link::{
-            Answer, Call, Checked, Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Notice,
-            Registration, Verdict,
-        },
+        link::{Answer, Call, Checked, Heartbeat, Notice, Verdict},
         machines::{MachineReport, MachineStatus},
         settings::{Rates, Setting},
     },
@@ -57,7 +54,7 @@ pub struct Progress {
     /// The reports of the servers that are running.
     pub reports: Vec<Report>,
     /// The servers that have called and not reported yet, each with the part of its blocks that it
-    /// has listed, from 0 to 1. A version 4 server stays at 0.
+    /// has listed, from 0 to 1.
     pub scanning: BTreeMap<ServerId, f64>,
 }
 
@@ -101,7 +98,6 @@ fn unavailable<T>() -> Result<T, MapError> {
 }
 
 #[async_trait]
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl MapService for Survey {
     async fn checked(&self, claim: Claim, call: Call, _: Time) -> Result<Checked, MapError> {
         let mut contacts = self.contacts.lock();
@@ -122,24 +118,6 @@ impl MapService for Survey {
             Some(_) => Answer::WrongMap(REBUILD_IN_PROGRESS.to_owned()),
             None => Answer::SendInventory,
         }))
-    }
-
-    async fn register(&self, _: Registration, _: Time) -> Result<Incarnation, MapError> {
-        unavailable()
-    }
-
-    async fn heartbeat(&self, _: Heartbeat, _: Time) -> Result<LeaseGrant, MapError> {
-        unavailable()
-    }
-
-    async fn news(
-        &self,
-        _: ServerId,
-        _: Incarnation,
-        _: KnownVersions,
-        _: Time,
-    ) -> Result<Option<MapUpdate>, MapError> {
-        unavailable()
     }
 
     async fn confirm(&self, _: ServerId, _: Incarnation, _: u64, _: Time) -> Result<(), MapError> {
@@ -170,10 +148,6 @@ impl MapService for Survey {
         unavailable()
     }
 
-    async fn fence_and_flush(&self, _: Fence, _: Time) -> Result<bool, MapError> {
-        unavailable()
-    }
-
     async fn status(&self, _: Time) -> Result<MapStatus, MapError> {
         unavailable()
     }
@@ -188,12 +162,8 @@ impl MapService for Survey {
     }
 
     /// A server that has its directory starts and reports. One with an empty directory waits.
-    async fn check_disk(
-        &self,
-        report: DiskReport,
-        deadline: Time,
-    ) -> Result<DiskVerdict, MapError> {
-        check_disk_from_servers(self, &report, deadline).await
+    async fn check_disk(&self, report: DiskReport, _: Time) -> Result<DiskVerdict, MapError> {
+        if report.directory.is_some() { Ok(DiskVerdict::Start) } else { unavailable() }
     }
 
     async fn replace_disk(&self, _: ServerId, _: Time) -> Result<(), MapError> {

@@ -197,7 +197,7 @@ fn journal_is_lost_if_its_newest_set_has_no_read_quorum() {
             let mut report = report(server, "", &[]);
             for (epoch, set) in (1..).zip(*sets) {
                 let id =
-                    crate::protocol::extended::JournalId { volume: MAIN, session: Fence(7), epoch };
+                    crate::protocol::journal::JournalId { volume: MAIN, session: Fence(7), epoch };
                 Arc::make_mut(&mut report.inventory).journals.insert(id, set.map(ServerId).into());
             }
             report

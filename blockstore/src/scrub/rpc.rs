@@ -45,7 +45,7 @@ pub fn request(command: Command) -> Message {
     Message::new(KIND, serde_json::to_vec(&command).unwrap_or_default(), Vec::new())
 }
 
-/// Sends `command` to a block server. Returns `None` from one that cannot scrub, as in release 0.1.0.
+/// Sends `command` to a block server. Returns `None` if the reply is malformed.
 ///
 /// # Errors
 /// If the server does not answer by `deadline`, or refuses the caller.

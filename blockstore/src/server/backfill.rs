@@ -30,7 +30,7 @@ use crate::{
     protocol::{
         link::{Member, ReplicaState},
         message::{BlockContent, Refusal},
-        request::{MemberRequest, ServerReply},
+        request::{MemberRequest, Reply},
     },
 };
 
@@ -344,7 +344,7 @@ impl Backfills {
             content,
         };
         match self.members.call(joiner, request).await? {
-            ServerReply::Done { .. } => background::succeeded(),
+            Reply::Done { .. } => background::succeeded(),
             _ => return Err((joiner.clone(), Refusal::NotReady)),
         }
         let decrement = |backlog: u64| Some(backlog.saturating_sub(BLOCK));

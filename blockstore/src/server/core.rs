@@ -36,10 +36,11 @@ use crate::{
     bug::Bug,
     chain::Phase,
     protocol::{
-        extended::JournalOp,
+        journal::JournalOp,
         link::{LinkError, MapLink, RestartState},
-        message::{Dial, Freshness, Refusal, ServerStatus},
-        request::{ServerReply, ServerRequest},
+        message::{Freshness, Refusal, ServerStatus},
+        request::{Reply, Request},
+        service::Dial,
     },
     store::{HashRange, Store, StoreError, Verify},
 };
@@ -238,24 +239,19 @@ impl ServerCore {
     }
 
     /// Handles a request and records its metrics. `verify` applies to reads.
-    pub(super) async fn answer(
-        &self,
-        request: ServerRequest,
-        verify: Verify,
-        deadline: Time,
-    ) -> ServerReply {
+    pub(super) async fn answer(&self, request: Request, verify: Verify, deadline: Time) -> Reply {
         let histogram = self.context.metrics.count(&request);
         let started = self.context.world.clock.now();
         let is_change = matches!(
             request,
-            ServerRequest::Mutate { .. }
-                | ServerRequest::Forward(..)
-                | ServerRequest::Journal(_, JournalOp::Append { .. })
+            Request::Mutate { .. }
+                | Request::Forward(..)
+                | Request::Journal(_, JournalOp::Append { .. })
         );
         if is_change {
             self.prober.note_write(started);
         }
-        if let ServerRequest::Journal(_, JournalOp::Append { .. }) = request {
+        if let Request::Journal(_, JournalOp::Append { .. }) = request {
             self.context.store.note_journal_sync();
         }
         let answer = self.dispatch(request, verify, deadline).await;
@@ -265,44 +261,44 @@ impl ServerCore {
         if let Some(histogram) = histogram.filter(|_| answer.is_ok()) {
             histogram.record(self.context.world.clock.now().since(started));
         }
-        answer.unwrap_or_else(ServerReply::Refused)
+        answer.unwrap_or_else(Reply::Refused)
     }
 
     async fn dispatch(
         &self,
-        request: ServerRequest,
+        request: Request,
         verify: Verify,
         deadline: Time,
-    ) -> Result<ServerReply, Refusal> {
+    ) -> Result<Reply, Refusal> {
         match &request {
-            ServerRequest::Status => {}
+            Request::Status => {}
             // An excluded server has no lease, and returns once its probes pass.
-            ServerRequest::Ping { .. } => self.context.lease.check_fresh(Freshness::Any)?,
-            ServerRequest::Read(read) => self.context.lease.check_fresh(read.freshness)?,
+            Request::Ping { .. } => self.context.lease.check_fresh(Freshness::Any)?,
+            Request::Read(read) => self.context.lease.check_fresh(read.freshness)?,
             _ => self.context.lease.check()?,
         }
         match request {
-            ServerRequest::Read(read) => self.reads.read(read, verify, deadline).await,
-            ServerRequest::Applied { group, chain } => self.reads.applied(group, chain),
-            ServerRequest::Mutate { group, chain, ticket, mutation } => {
+            Request::Read(read) => self.reads.read(read, verify, deadline).await,
+            Request::Applied { group, chain } => self.reads.applied(group, chain),
+            Request::Mutate { group, chain, ticket, mutation } => {
                 self.replication.mutate(group, chain, ticket, mutation, deadline).await
             }
-            ServerRequest::Forward(group, ordered) => {
+            Request::Forward(group, ordered) => {
                 self.replication.forward(group, ordered, deadline).await
             }
-            ServerRequest::Member(request) => self.local.handle(request, deadline).await,
-            ServerRequest::Journal(id, op) => self.journals.handle(id, op).await,
-            ServerRequest::ListChanges(list) => {
-                changes::list(&self.context, list).await.map(ServerReply::Changes)
+            Request::Member(request) => self.local.handle(request, deadline).await,
+            Request::Journal(id, op) => self.journals.handle(id, op).await,
+            Request::ListChanges(list) => {
+                changes::list(&self.context, list).await.map(Reply::Changes)
             }
-            ServerRequest::Ping { is_padded } => {
+            Request::Ping { is_padded } => {
                 let sync = self.sync_latency.current(self.context.world.clock.now());
-                Ok(ServerReply::Latency { sync, is_padded })
+                Ok(Reply::Latency { sync, is_padded })
             }
-            ServerRequest::HasRoom { may_use_reserve } => {
+            Request::HasRoom { may_use_reserve } => {
                 self.replication.answer_room(may_use_reserve, deadline).await
             }
-            ServerRequest::Status => Ok(ServerReply::Status(self.status())),
+            Request::Status => Ok(Reply::Status(self.status())),
         }
     }
 }

@@ -15,7 +15,7 @@ use super::{
 use crate::{
     disk::Fence,
     protocol::{
-        extended::{JournalId, JournalOp},
+        journal::{JournalId, JournalOp},
         link::{FenceWatermark, Notice, Verdict},
     },
 };

@@ -23,11 +23,11 @@ use crate::{
     bug::Bug,
     ids::ServerId,
     protocol::{
-        extended::{JournalId, JournalOp},
         inventory::JournalSets,
+        journal::{JournalId, JournalOp},
         link::LinkError,
         message::Refusal,
-        request::{ServerReply, ServerRequest},
+        request::{Reply, Request},
     },
     store::{Store, StoreError},
     timing::PEER_TIMEOUT,
@@ -116,12 +116,12 @@ impl Journals {
         self.files.as_ref().map_or_else(Vec::new, |files| files.table.lock().ids().collect())
     }
 
-    /// Handles [`ServerRequest::Journal`].
+    /// Handles [`Request::Journal`].
     pub(super) async fn handle(
         self: &Arc<Self>,
         id: JournalId,
         op: JournalOp,
-    ) -> Result<ServerReply, Refusal> {
+    ) -> Result<Reply, Refusal> {
         let unsupported = || Refusal::Invalid("this server stores no journal replicas".to_owned());
         let files = self.files.as_ref().ok_or_else(unsupported)?;
         let bytes = if let JournalOp::Append { batch, .. } = &op { batch.bytes.len() } else { 0 };
@@ -139,7 +139,7 @@ impl Journals {
                     return Err(Refusal::Fenced(id.session));
                 }
                 JournalOp::Open { .. } => {}
-                _ if !table.contains(id) => return Ok(ServerReply::UnknownJournal),
+                _ if !table.contains(id) => return Ok(Reply::UnknownJournal),
                 _ => {}
             }
             if !has_space || !table.has_room_for(id, &op) {
@@ -149,7 +149,7 @@ impl Journals {
             let is_release = matches!(op, JournalOp::Release { .. });
             let number = table.execute(id, op);
             if is_release {
-                return Ok(ServerReply::DONE);
+                return Ok(Reply::DONE);
             }
             (number, table.begin_repair(id))
         };
@@ -159,7 +159,7 @@ impl Journals {
                 .spawn("block-journal-repair", Arc::clone(self).fill_gap(id, from, peers));
         }
         self.sync_latency.measure(&self.context, bytes, self.sync(files, number)).await?;
-        Ok(ServerReply::DONE)
+        Ok(Reply::DONE)
     }
 
     /// As [`JournalFiles::sync`]. Any error but a full disk stops the server.
@@ -177,9 +177,9 @@ impl Journals {
         let mut known = self.peers.partners();
         known.retain(|member| peers.contains(&member.server));
         for peer in &known {
-            let request = ServerRequest::Journal(id, JournalOp::Read { from, by });
+            let request = Request::Journal(id, JournalOp::Read { from, by });
             let deadline = self.context.world.clock.now() + PEER_TIMEOUT;
-            let Ok(ServerReply::Batches { batches, copied, .. }) =
+            let Ok(Reply::Batches { batches, copied, .. }) =
                 self.peers.call(peer, request, deadline).await
             else {
                 continue;

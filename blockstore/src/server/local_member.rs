@@ -16,7 +16,7 @@ use crate::{
     ids::{BlockId, ChainVersion, Group},
     protocol::{
         message::{BlockContent, DedupRecord, Refusal},
-        request::{MemberRequest, ServerReply},
+        request::{MemberRequest, Reply},
     },
 };
 
@@ -53,7 +53,7 @@ impl LocalMember {
         &self,
         request: MemberRequest,
         deadline: Time,
-    ) -> Result<ServerReply, Refusal> {
+    ) -> Result<Reply, Refusal> {
         let is_change = matches!(
             request,
             MemberRequest::Flush { .. }
@@ -63,7 +63,7 @@ impl LocalMember {
         let reply = match request {
             MemberRequest::Flush { groups } => self.flush(&groups).await,
             MemberRequest::Digests { group, chain, level, ranges } => {
-                self.digests(group, chain, level, ranges).await.map(ServerReply::Digests)
+                self.digests(group, chain, level, ranges).await.map(Reply::Digests)
             }
             MemberRequest::List { group, chain, chunks, after } => {
                 self.list(group, chain, chunks, after).await
@@ -81,7 +81,7 @@ impl LocalMember {
     }
 
     /// Commits `groups`, each of which must be serving the given chain version.
-    async fn flush(&self, groups: &[(Group, ChainVersion)]) -> Result<ServerReply, Refusal> {
+    async fn flush(&self, groups: &[(Group, ChainVersion)]) -> Result<Reply, Refusal> {
         let mut scope = Vec::with_capacity(groups.len());
         let mut last = ChainVersion(0);
         for (group, chain) in groups {
@@ -100,7 +100,7 @@ impl LocalMember {
         for (group, chain) in groups {
             self.context.replicas.get(*group)?.machine.lock().check_serving(*chain)?;
         }
-        Ok(ServerReply::Done { chain: last })
+        Ok(Reply::Done { chain: last })
     }
 
     /// Reads a whole block, for another replica.
@@ -109,7 +109,7 @@ impl LocalMember {
         group: Group,
         chain: ChainVersion,
         block: BlockId,
-    ) -> Result<ServerReply, Refusal> {
+    ) -> Result<Reply, Refusal> {
         let replica = self.context.replicas.get(group)?;
         // The sender's rights were checked only for `group`.
         replica.check(chain, block.hash())?;
@@ -117,7 +117,7 @@ impl LocalMember {
         let store = Arc::clone(&self.context.store);
         let fetched = self.context.world.blocking(move || store.fetch(block)).await;
         let content = fetched.map_err(|error| self.context.refuse(&error))?;
-        Ok(ServerReply::Block { chain, content })
+        Ok(Reply::Block { chain, content })
     }
 
     /// Replaces a whole block with the head's copy.
@@ -128,7 +128,7 @@ impl LocalMember {
         block: BlockId,
         content: BlockContent,
         deadline: Time,
-    ) -> Result<ServerReply, Refusal> {
+    ) -> Result<Reply, Refusal> {
         if !content.check() {
             return Err(Refusal::Garbled);
         }
@@ -151,7 +151,7 @@ impl LocalMember {
                 Phase::Joining if full => return Err(Refusal::NoSpace(self.context.server)),
                 Phase::Joining => {}
                 // A retry after the resync has ended: the block is already installed.
-                Phase::Serving => return Ok(ServerReply::Done { chain }),
+                Phase::Serving => return Ok(Reply::Done { chain }),
                 Phase::Out | Phase::Leaving => return Err(Refusal::Misplaced),
             }
             let now = machine.stage(block, content);
@@ -165,7 +165,7 @@ impl LocalMember {
             let paced = self.batches.add(&*self.context.store, replica.hashes).await;
             paced.map_err(|error| self.context.refuse(&error))?;
         }
-        Ok(ServerReply::Done { chain })
+        Ok(Reply::Done { chain })
     }
 
     /// Ends a resync, and starts serving once its result is durable.
@@ -174,7 +174,7 @@ impl LocalMember {
         group: Group,
         chain: ChainVersion,
         seen: &[DedupRecord],
-    ) -> Result<ServerReply, Refusal> {
+    ) -> Result<Reply, Refusal> {
         let replica = self.context.replicas.get(group)?;
         replica.machine.lock().check_version(chain)?;
         self.stamps.record().await;
@@ -190,6 +190,6 @@ impl LocalMember {
         commit.await.map_err(|error| self.context.refuse(&error))?;
         replica.machine.lock().serve(chain)?;
         replica.wake_all();
-        Ok(ServerReply::Done { chain })
+        Ok(Reply::Done { chain })
     }
 }

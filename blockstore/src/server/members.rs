@@ -14,7 +14,7 @@ use crate::{
     protocol::{
         link::Member,
         message::{BlockContent, Refusal},
-        request::{MemberRequest, ServerReply, ServerRequest},
+        request::{MemberRequest, Reply, Request},
     },
     timing::PEER_TIMEOUT,
 };
@@ -50,12 +50,12 @@ impl Members {
         &self,
         member: &Member,
         request: MemberRequest,
-    ) -> Result<ServerReply, Failed> {
+    ) -> Result<Reply, Failed> {
         let deadline = self.context.world.clock.now() + PEER_TIMEOUT;
         let reply = if member.server == self.context.server {
             self.local.handle(request, deadline).await
         } else {
-            self.peers.call(member, ServerRequest::Member(request), deadline).await
+            self.peers.call(member, Request::Member(request), deadline).await
         };
         reply.map_err(|refusal| (member.clone(), refusal))
     }
@@ -66,8 +66,8 @@ impl Members {
             return Ok(());
         }
         let deadline = self.context.world.clock.now() + PING_TIMEOUT;
-        match self.peers.call(member, ServerRequest::Status, deadline).await {
-            Ok(ServerReply::Status(status)) if status.incarnation == member.incarnation => Ok(()),
+        match self.peers.call(member, Request::Status, deadline).await {
+            Ok(Reply::Status(status)) if status.incarnation == member.incarnation => Ok(()),
             _ => Err((member.clone(), Refusal::Waiting(member.server))),
         }
     }
@@ -90,7 +90,7 @@ impl Members {
             let request =
                 MemberRequest::Fetch { group: replica.group, chain, block: transfer.block };
             match self.call(source, request).await {
-                Ok(ServerReply::Block { content, .. }) if content.check() => {
+                Ok(Reply::Block { content, .. }) if content.check() => {
                     if found {
                         best.repair_from(&content);
                     } else {

@@ -4,8 +4,8 @@ use metrics::{Counter, Histogram, Snapshot, catalog};
 use tokio::sync::Notify;
 
 use crate::protocol::{
-    codec,
-    request::{MemberRequest, ServerRequest},
+    mutation_codec,
+    request::{MemberRequest, Request},
 };
 
 /// The instruments of one server. The histograms count only the requests that succeed.
@@ -35,21 +35,21 @@ impl ServerMetrics {
     }
 
     /// Counts the data of `request`, and returns the histogram for its duration.
-    pub(super) fn count(&self, request: &ServerRequest) -> Option<&Histogram> {
+    pub(super) fn count(&self, request: &Request) -> Option<&Histogram> {
         match request {
-            ServerRequest::Read(read) => {
+            Request::Read(read) => {
                 self.read_bytes.add(u64::from(read.length));
                 Some(&self.reads)
             }
-            ServerRequest::Mutate { mutation, .. } => {
-                self.written_bytes.add(codec::body_len(mutation) as u64);
+            Request::Mutate { mutation, .. } => {
+                self.written_bytes.add(mutation_codec::body_len(mutation) as u64);
                 Some(&self.writes)
             }
-            ServerRequest::Forward(_, ordered) => {
-                self.written_bytes.add(codec::body_len(&ordered.mutation) as u64);
+            Request::Forward(_, ordered) => {
+                self.written_bytes.add(mutation_codec::body_len(&ordered.mutation) as u64);
                 Some(&self.forwarded_writes)
             }
-            ServerRequest::Member(request) => match request {
+            Request::Member(request) => match request {
                 MemberRequest::Flush { .. } => Some(&self.flushes),
                 MemberRequest::List { chunks: None, .. }
                 | MemberRequest::Fetch { .. }
@@ -57,12 +57,12 @@ impl ServerMetrics {
                 | MemberRequest::Serve { .. } => Some(&self.repair_requests),
                 MemberRequest::List { chunks: Some(_), .. } | MemberRequest::Digests { .. } => None,
             },
-            ServerRequest::Applied { .. }
-            | ServerRequest::Journal(..)
-            | ServerRequest::ListChanges(_)
-            | ServerRequest::Ping { .. }
-            | ServerRequest::HasRoom { .. }
-            | ServerRequest::Status => None,
+            Request::Applied { .. }
+            | Request::Journal(..)
+            | Request::ListChanges(_)
+            | Request::Ping { .. }
+            | Request::HasRoom { .. }
+            | Request::Status => None,
         }
     }
 

@@ -9,10 +9,10 @@ use super::context::Context;
 use crate::{
     ids::ServerId,
     protocol::{
-        codec,
         link::Member,
-        message::{Dial, Refusal, Service, Unanswered},
-        request::{ServerReply, ServerRequest},
+        message::Refusal,
+        request::{Reply, Request},
+        service::{Dial, Service, Unanswered},
     },
 };
 
@@ -40,9 +40,9 @@ impl Peers {
     pub(super) async fn call(
         &self,
         peer: &Member,
-        request: ServerRequest,
+        request: Request,
         deadline: Time,
-    ) -> Result<ServerReply, Refusal> {
+    ) -> Result<Reply, Refusal> {
         let reply = self.call_at_hop(peer, 0, request, deadline).await;
         reply.map_err(|_| Refusal::Waiting(peer.server))?.into_result()
     }
@@ -52,11 +52,11 @@ impl Peers {
         &self,
         peer: &Member,
         hops: usize,
-        request: ServerRequest,
+        request: Request,
         deadline: Time,
-    ) -> Result<ServerReply, Unanswered> {
+    ) -> Result<Reply, Unanswered> {
         let service = self.service(peer, hops);
-        codec::call(&*service, request, deadline).await
+        service.call(request, deadline).await
     }
 
     fn service(&self, member: &Member, hops: usize) -> Arc<dyn Service> {

@@ -18,7 +18,7 @@ use crate::{
     ids::{BlockId, ChainVersion, Group, Volume, chunk_hash},
     protocol::{
         message::{Freshness, MAX_BODY, Refusal},
-        request::{Read, ServerReply, ServerRequest},
+        request::{Read, Reply, Request},
     },
     snapshot::NoView,
     store::{
@@ -56,14 +56,14 @@ impl Reads {
         }
     }
 
-    /// Handles [`ServerRequest::Read`]. If a strong read overlaps an incomplete mutation, the member
+    /// Handles [`Request::Read`]. If a strong read overlaps an incomplete mutation, the member
     /// asks the tail, and relays the read there unless the tail has that mutation (as in CRAQ).
     pub(super) async fn read(
         &self,
         read: Read,
         verify: Verify,
         deadline: Time,
-    ) -> Result<ServerReply, Refusal> {
+    ) -> Result<Reply, Refusal> {
         check_range(&read)?;
         let replica = self.context.replicas.get(read.group)?;
         replica.check(read.chain, chunk_hash(read.volume, read.offset / CHUNK))?;
@@ -87,36 +87,28 @@ impl Reads {
         let (Some(order), Some(tail)) = (dirty, tail) else {
             return Ok(data(read.chain, found));
         };
-        let request = ServerRequest::Applied { group: read.group, chain: read.chain };
+        let request = Request::Applied { group: read.group, chain: read.chain };
         match self.peers.call(&tail, request, deadline).await? {
-            ServerReply::Applied { chain, order: applied }
-                if chain == read.chain && applied >= order =>
-            {
+            Reply::Applied { chain, order: applied } if chain == read.chain && applied >= order => {
                 Ok(data(read.chain, found))
             }
-            ServerReply::Applied { .. } => {
-                self.peers.call(&tail, ServerRequest::Read(read), deadline).await
-            }
+            Reply::Applied { .. } => self.peers.call(&tail, Request::Read(read), deadline).await,
             _ => Err(Refusal::Waiting(tail.server)),
         }
     }
 
-    /// Handles [`ServerRequest::Applied`].
-    pub(super) fn applied(
-        &self,
-        group: Group,
-        chain: ChainVersion,
-    ) -> Result<ServerReply, Refusal> {
+    /// Handles [`Request::Applied`].
+    pub(super) fn applied(&self, group: Group, chain: ChainVersion) -> Result<Reply, Refusal> {
         let replica = self.context.replicas.get(group)?;
         let machine = replica.machine.lock();
         machine.check_serving(chain)?;
         if !machine.is_tail() {
             return Err(Refusal::Misplaced);
         }
-        Ok(ServerReply::Applied { chain, order: machine.applied() })
+        Ok(Reply::Applied { chain, order: machine.applied() })
     }
 
-    /// See [`crate::protocol::message::Service::volume_name`].
+    /// See [`crate::protocol::service::Service::volume_name`].
     pub(super) fn volume_name(&self, volume: Volume) -> Result<String, Refusal> {
         let catalog = self.stamps.catalog();
         let missing = || catalog.view(volume).err().unwrap_or(NoView::Gone).refusal(volume);
@@ -215,6 +207,6 @@ fn check_range(read: &Read) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn data(chain: ChainVersion, found: ReadResult) -> ServerReply {
-    ServerReply::Data { chain, sums: found.sums, body: found.body }
+fn data(chain: ChainVersion, found: ReadResult) -> Reply {
+    Reply::Data { chain, sums: found.sums, body: found.body }
 }

@@ -32,10 +32,10 @@ use crate::{
     disk::{CHUNK, Fence},
     ids::{ChainVersion, Group, Order, Sequence, Target, chunk_hash},
     protocol::{
-        codec,
         message::{Change, Refusal, Ticket, Writer},
         mutation::Mutation,
-        request::{OrderedMutation, ServerReply, ServerRequest},
+        mutation_codec,
+        request::{OrderedMutation, Reply, Request},
     },
     snapshot::Catalog,
     store::{HashRange, StoreError},
@@ -98,14 +98,14 @@ impl Replication {
         ticket: Ticket,
         mut mutation: Mutation,
         deadline: Time,
-    ) -> Result<ServerReply, Refusal> {
+    ) -> Result<Reply, Refusal> {
         let is_allowed = match &mutation {
             Mutation::Data(change) => {
                 change.check()?;
                 matches!(change.volume().target(), Target::Base | Target::Branch(_))
             }
             Mutation::Barrier(barrier) => barrier.chunk.is_none(),
-            Mutation::Purge(_) | Mutation::GarbageSummary(_) => false,
+            Mutation::Purge(_) => false,
         };
         if !is_allowed {
             return Err(Refusal::Invalid("a snapshot cannot be changed".to_owned()));
@@ -139,7 +139,7 @@ impl Replication {
                 if mutation.durable_chunk().is_some() {
                     self.members.flush(&replica, chain, deadline).await?;
                 }
-                return Ok(ServerReply::Done { chain });
+                return Ok(Reply::Done { chain });
             }
             Admission::Wait(order) => order,
             Admission::New(order) => {
@@ -211,7 +211,7 @@ impl Replication {
     async fn commit(&self, mutation: &Mutation) -> Result<(), StoreError> {
         let Some(hash) = mutation.durable_chunk() else { return Ok(()) };
         let commit = self.context.store.commit(vec![HashRange { first: hash, last: hash }]);
-        self.sync_latency.measure(&self.context, codec::body_len(mutation), commit).await
+        self.sync_latency.measure(&self.context, mutation_codec::body_len(mutation), commit).await
     }
 
     /// Retries until all successors have the mutation. Returns `false` if the chain changed or the
@@ -259,10 +259,10 @@ impl Replication {
                 Some(next) => (next.clone(), machine.position().unwrap_or_default()),
             }
         };
-        let request = ServerRequest::Forward(replica.group, ordered.clone());
+        let request = Request::Forward(replica.group, ordered.clone());
         match self.peers.call_at_hop(&next, hops, request, deadline).await {
-            Ok(ServerReply::Done { .. }) => Ok(()),
-            Ok(ServerReply::Refused(refusal @ (Refusal::Waiting(_) | Refusal::NoSpace(_)))) => {
+            Ok(Reply::Done { .. }) => Ok(()),
+            Ok(Reply::Refused(refusal @ (Refusal::Waiting(_) | Refusal::NoSpace(_)))) => {
                 Err(refusal)
             }
             Ok(other) => {
@@ -283,7 +283,7 @@ impl Replication {
         chain: ChainVersion,
         order: Order,
         deadline: Time,
-    ) -> Result<ServerReply, Refusal> {
+    ) -> Result<Reply, Refusal> {
         let is_finished = || {
             let machine = replica.machine.lock();
             machine.check_version(chain).is_err()
@@ -306,7 +306,7 @@ impl Replication {
         if self.context.lease.is_stopped() {
             return Err(Refusal::Stopped(self.context.server));
         }
-        Ok(ServerReply::Done { chain })
+        Ok(Reply::Done { chain })
     }
 
     /// Handles a mutation from the predecessor.
@@ -315,7 +315,7 @@ impl Replication {
         group: Group,
         ordered: OrderedMutation,
         deadline: Time,
-    ) -> Result<ServerReply, Refusal> {
+    ) -> Result<Reply, Refusal> {
         ordered.mutation.data().map_or(Ok(()), Change::check)?;
         let replica = self.context.replicas.get(group)?;
         self.space.wait_for_memory(deadline).await?;
@@ -325,7 +325,7 @@ impl Replication {
             && ordered.mutation.durable_chunk().is_none()
             && replica.machine.lock().is_complete(ordered.chain, ordered.order)
         {
-            return Ok(ServerReply::Done { chain: ordered.chain });
+            return Ok(Reply::Done { chain: ordered.chain });
         }
         let forwarded = self.forward_once(&replica, &ordered, deadline);
         let (forwarded, committed) = join(forwarded, self.commit(&ordered.mutation)).await;
@@ -337,7 +337,7 @@ impl Replication {
         if must_warn && !is_duplicate {
             return Err(Refusal::NoSpace(self.context.server));
         }
-        Ok(ServerReply::Done { chain: ordered.chain })
+        Ok(Reply::Done { chain: ordered.chain })
     }
 
     /// Applies a forwarded mutation once all earlier ones are applied. Returns whether it is a

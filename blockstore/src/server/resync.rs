@@ -22,7 +22,7 @@ use crate::{
     protocol::{
         link::{Member, ReplicaState},
         message::{DedupRecord, Refusal},
-        request::{MemberRequest, ServerReply},
+        request::{MemberRequest, Reply},
     },
 };
 
@@ -173,7 +173,7 @@ impl Resyncs {
             for position in fallbacks() {
                 let request =
                     MemberRequest::Fetch { group: replica.group, chain, block: transfer.block };
-                if let ServerReply::Block { content: other, .. } =
+                if let Reply::Block { content: other, .. } =
                     self.members.call(&members[position], request).await?
                     && other.check()
                     // A member without the block reads an older epoch, not zeros.

@@ -23,7 +23,7 @@ use crate::{
     protocol::{
         bulk::PRIORITY_HOP,
         link::{Member, Notice, Verdict},
-        request::{ServerReply, ServerRequest},
+        request::{Reply, Request},
     },
 };
 
@@ -175,14 +175,14 @@ impl PeerProber {
     async fn probe(&self, peer: &Member, is_padded: bool) -> Option<(ServerId, Duration)> {
         let started = self.context.world.clock.now();
         let is_padded = is_padded && !Bug::ProbeWithSmallPackets.is_enabled();
-        let ping = ServerRequest::Ping { is_padded };
+        let ping = Request::Ping { is_padded };
         let deadline = started + STALL_LATENCY;
         let reply = self.peers.call_at_hop(peer, PRIORITY_HOP, ping, deadline);
         // A probe that is still on its way has failed too.
         let reply = self.context.world.until(deadline, reply).await;
         let round_trip = self.context.world.clock.now().since(started);
         match reply {
-            Ok(Ok(ServerReply::Latency { sync, .. })) => {
+            Ok(Ok(Reply::Latency { sync, .. })) => {
                 Some((peer.server, round_trip.saturating_add(sync)))
             }
             Ok(Ok(_)) => None,

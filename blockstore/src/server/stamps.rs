@@ -109,7 +109,7 @@ impl Stamps {
         }
         let samples = if recorded.is_some() { Vec::new() } else { sample(&*store)? };
         let directory = store.directory();
-        let claim = Claim { directory, recorded, samples, knows_epochs: true, ..Claim::default() };
+        let claim = Claim { directory, recorded, samples, ..Claim::default() };
         let state =
             Mutex::new(State { claim, chains: chains.unwrap_or_default(), ..State::default() });
         let scan = InventoryScan::new(world.clone(), Arc::clone(&store), address, journals);

@@ -17,12 +17,15 @@ use std::time::Duration;
 use harness::{Cluster, VOLUME, pattern};
 use world::testing::virtual_time;
 
+use crate::protocol::{request::MemberRequest, request::Read};
 use crate::{
     disk::{CHUNK, Fence, PAGE},
     ids::{BlockId, ChainVersion, Incarnation, ServerId},
     protocol::{
         link::{Chain, KnownVersions, MapUpdate, Member},
-        message::{BlockContent, Change, Discard, Freshness, Refusal, Reply, Request, Service},
+        message::{BlockContent, Change, Discard, Freshness, Refusal},
+        request::{Reply, Request},
+        service::Service,
     },
     server::Server,
     store::{HashRange, Store},
@@ -53,7 +56,11 @@ async fn fetch_refuses_a_block_of_another_group() {
         cluster.call(
             0,
             0,
-            Request::Fetch { group: cluster.group(0), chain: cluster.chain(0), block },
+            Request::Member(MemberRequest::Fetch {
+                group: cluster.group(0),
+                chain: cluster.chain(0),
+                block,
+            }),
         )
     };
     assert!(matches!(fetch(0).await, Reply::Block { .. }));
@@ -228,17 +235,19 @@ async fn other_chain_version_is_refused() {
     let cluster = Cluster::start().await;
     let group = cluster.group(0);
     let chain = cluster.chain(0);
-    let request = |chain| Request::Read {
-        group,
-        chain,
-        volume: VOLUME,
-        offset: 0,
-        length: 512,
-        freshness: Freshness::Strong,
+    let request = |chain| {
+        Request::Read(Read {
+            group,
+            chain,
+            volume: VOLUME,
+            offset: 0,
+            length: 512,
+            freshness: Freshness::Strong,
+        })
     };
     let reply = cluster.call(0, 0, request(ChainVersion(chain.0 + 1))).await;
     assert_eq!(reply, Reply::Refused(Refusal::Stale(chain)));
-    let flush = Request::Flush { groups: vec![(group, ChainVersion(0))] };
+    let flush = Request::Member(MemberRequest::Flush { groups: vec![(group, ChainVersion(0))] });
     assert_eq!(cluster.call(0, 0, flush).await, Reply::Refused(Refusal::Stale(chain)));
 }
 
@@ -418,7 +427,12 @@ async fn dropped_blocks_match_no_real_version() {
     cluster.write(1, 0, &pattern(PAGE, 1), true).await;
     let (config, tail) = (cluster.chain_config(0), cluster.server(cluster.member(2, 0)));
     let (incarnation, known) = detach_from_map(tail).await;
-    let list = Request::List { group: config.group, chain: config.version, after: None };
+    let list = Request::Member(MemberRequest::List {
+        group: config.group,
+        chain: config.version,
+        chunks: None,
+        after: None,
+    });
     let listed = async || match tail.call(list.clone(), world::Time::NEVER).await {
         Ok(Reply::Blocks { blocks, .. }) => blocks,
         other => panic!("{other:?}"),
@@ -453,7 +467,12 @@ async fn joiner_commits_each_batch() {
     let block = store.list(HashRange::ALL, None, 1).unwrap().0[0].0;
     let deadline = tail.core.context.world.clock.now() + Duration::from_secs(10);
     let (content, before) = (store.fetch(block).unwrap(), store.commits());
-    let install = Request::Install { group: config.group, chain: config.version, block, content };
+    let install = Request::Member(MemberRequest::Install {
+        group: config.group,
+        chain: config.version,
+        block,
+        content,
+    });
     for _ in 0..3 * store.batch_bytes() / crate::BLOCK {
         let reply = tail.call(install.clone(), deadline).await;
         assert_eq!(reply, Ok(Reply::Done { chain: config.version }));
@@ -512,7 +531,8 @@ async fn weak_reads_outlast_the_lease() {
     detach_from_map(tail).await;
     let read = async |freshness| {
         let (group, chain, volume) = (config.group, config.version, VOLUME);
-        let request = Request::Read { group, chain, volume, offset: 0, length: 512, freshness };
+        let request =
+            Request::Read(Read { group, chain, volume, offset: 0, length: 512, freshness });
         // The lease ended ten seconds ago.
         let now = tail.core.context.world.clock.now();
         tail.core.context.lease.set_until(now - Duration::from_secs(10));
@@ -537,7 +557,12 @@ async fn install_after_resync_is_a_no_op() {
     cluster.write(1, 0, &[7; 4096], false).await;
     let (group, chain) = (cluster.group(0), cluster.chain(0));
     let block = BlockId { volume: VOLUME, block: 0 };
-    let request = Request::Install { group, chain, block, content: BlockContent::default() };
+    let request = Request::Member(MemberRequest::Install {
+        group,
+        chain,
+        block,
+        content: BlockContent::default(),
+    });
     assert_eq!(cluster.call(1, 0, request).await, Reply::Done { chain });
     assert_eq!(cluster.read(1, 0, 4096).await, [7; 4096]);
 }

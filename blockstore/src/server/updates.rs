@@ -21,9 +21,9 @@ use crate::{
     chain::{Machine, Phase},
     ids::{BlockVersion, ChainVersion, GroupBits, Incarnation, Order},
     protocol::{
-        codec::DISCARD_ALL_VOLUMES,
         link::{Answer, Call, Chain, KnownVersions, LinkError, MapUpdate},
         message::Change,
+        mutation_codec::DISCARD_ALL_VOLUMES,
     },
     snapshot::Catalog,
 };

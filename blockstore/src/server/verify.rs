@@ -22,7 +22,7 @@ use crate::{
     protocol::{
         link::Member,
         message::{BlockContent, Refusal},
-        request::{MemberRequest, ServerReply},
+        request::{MemberRequest, Reply},
     },
     store::{HashRange, StoreError, overlay::Key},
 };
@@ -230,7 +230,7 @@ impl GroupVerifier {
         let request = MemberRequest::Fetch { group: self.replica.group, chain: self.chain, block };
         let copies = self.serving.iter().map(|member| async {
             match self.members.call(member, request.clone()).await {
-                Ok(ServerReply::Block { content, .. }) if content.check() => Ok(content),
+                Ok(Reply::Block { content, .. }) if content.check() => Ok(content),
                 Ok(_) => Err(Refusal::Garbled),
                 Err((_, refusal)) => Err(refusal),
             }

@@ -118,17 +118,6 @@ impl Command {
             | Self::Volume(_) => None,
         }
     }
-
-    /// Whether the command begins an epoch, which block servers of version 4 cannot store.
-    pub(crate) const fn begins_epoch(&self) -> bool {
-        matches!(
-            self,
-            Self::Begin { .. }
-                | Self::BeginQuarterHourly { .. }
-                | Self::BeginUndo { .. }
-                | Self::Volume(VolumeCommand::Create { .. })
-        )
-    }
 }
 
 /// Checks that `name` can name a snapshot.

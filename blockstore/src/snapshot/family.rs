@@ -14,8 +14,6 @@ const RANGE_EPOCHS: u32 = 1 << 10;
 const MANY_RANGES: usize = 16;
 /// The most epochs of one reservation. Those that are left when their volume is deleted are lost.
 const MAX_SPARE_EPOCHS: u32 = 1 << 22;
-/// The oldest version that supports spare epochs.
-pub(crate) const SPARE_EPOCHS_VERSION: wire::Version = wire::Version(6);
 const NO_EPOCH_LEFT: &str = "the volume and its clones have used up their numbers for snapshots and \
     clones; copy the data to a new cluster";
 
@@ -47,6 +45,7 @@ impl Catalog {
     }
 
     /// Whether any volume has reserved spare epochs, even if it has begun their last range.
+    #[cfg(test)]
     pub(crate) fn has_spare_epochs(&self) -> bool {
         self.volumes.values().any(|history| history.spare_epochs.end > 0)
     }

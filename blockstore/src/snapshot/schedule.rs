@@ -1,8 +1,5 @@
 //! The schedule of automatic snapshots. Periods are in UTC, and a week starts on Monday.
 
-/// The version from which on the map knows [`Series::QuarterHourly`].
-pub(crate) const QUARTER_HOURLY_VERSION: wire::Version = wire::Version(7);
-
 const HOUR: i64 = 3600;
 const DAY: i64 = 24 * HOUR;
 /// The first Monday after 1970-01-01, in seconds.

@@ -6,8 +6,6 @@
 
 use crate::pb;
 
-/// The oldest version that can decode a compressed catalog.
-pub(crate) const VERSION: wire::Version = wire::Version(6);
 /// A shorter prefix is not omitted, so that most catalogs have the encoding of version 5.
 const MIN_SHARED_BOUNDS: usize = 64;
 /// Limit on the omitted bounds of one message, above what fits in a message without compression.

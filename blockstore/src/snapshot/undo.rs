@@ -6,8 +6,6 @@
 use super::{Catalog, History, MAX_SNAPSHOTS, Series, Snapshot};
 use crate::ids::Volume;
 
-/// The version from which on the map knows these snapshots.
-pub(crate) const UNDO_VERSION: wire::Version = wire::Version(9);
 /// How many a volume may have, unless an operator has set another limit.
 pub const DEFAULT_UNDO_LIMIT: u32 = 64;
 /// How long each is kept. That covers a weekend.

@@ -11,8 +11,8 @@ use crate::{
     disk::{BLOCK, CHUNK, PAGE, SECTOR},
     ids::{BlockId, BlockVersion, Volume, chunk_hash},
     protocol::{
-        codec::discarded_volume,
         message::{BlockContent, Change, Discard, Write, checksum},
+        mutation_codec::discarded_volume,
     },
 };
 

@@ -1,24 +1,30 @@
 //! Three fake block servers that share one memory disk, behind a real but unreplicated volume map.
 //! They follow the protocol, record requests and inject faults.
 
+use crate::lossy_map::LossyMap;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::Duration,
 };
 
+use crate::calls::{call, renew};
 use async_trait::async_trait;
+use blockstore::protocol::link::Call;
+use blockstore::protocol::{
+    mutation::Mutation,
+    request::{MemberRequest, Read},
+};
 use blockstore::{
-    BLOCK, CHUNK, Error, Fence, Offset, PAGE, Space, SpaceRequest, VirtualDisk,
+    BLOCK, CHUNK, Error, Fence, Offset, PAGE, Space, VirtualDisk,
     client::{Client, ClientConfig},
-    ids::{ChainVersion, Group, GroupBits, Incarnation, Sequence, ServerId},
-    map::{self, MapClient, MapConfig, MapError, MapServer, MapService, MapView, ServerInfo},
+    ids::{ChainVersion, Group, GroupBits, Sequence, ServerId},
+    map::{self, MapClient, MapConfig, MapServer, MapService},
     protocol::{
-        link::{Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Registration, RestartState},
-        message::{
-            Change, Dial, Freshness, Refusal, Reply, Request, Service, Ticket, Unanswered,
-            page_sums,
-        },
+        link::{Heartbeat, Registration, RestartState},
+        message::{Change, Freshness, Refusal, Ticket, page_sums},
+        request::{Reply, Request},
+        service::{Dial, Service, Unanswered},
     },
     testing::{MemoryDisk, MemorySession},
 };
@@ -147,7 +153,7 @@ impl Fake {
                 past: restart_state,
                 space: Space { total: 300, free: 200 },
             };
-            self.map.register(registration, Time::NEVER).await.unwrap();
+            call(&self.link(), Call::Register(registration), Time::NEVER).await;
         }
         let view = self.map.chart(0, Time::NEVER).await.unwrap().unwrap();
         let mut servers = self.servers.lock();
@@ -176,11 +182,11 @@ impl Fake {
                 incarnation: info.incarnation,
                 ..Heartbeat::default()
             };
-            let granted = self.map.heartbeat(heartbeat.clone(), Time::NEVER).await.unwrap();
+            let granted = renew(&self.link(), heartbeat.clone(), Time::NEVER).await;
             self.servers.lock().fenced.extend(granted.news.fenced);
             heartbeat.known = granted.news.known;
             heartbeat.confirmed = heartbeat.known.fences;
-            self.map.heartbeat(heartbeat, Time::NEVER).await.unwrap();
+            renew(&self.link(), heartbeat, Time::NEVER).await;
         }
     }
 
@@ -219,79 +225,9 @@ impl Fake {
         let dial = Arc::clone(self) as Arc<dyn Dial>;
         Client::open(&self.world, map, dial, config).await.unwrap()
     }
-}
 
-/// A map service whose long polls for a view hang forever.
-pub(crate) struct LossyMap {
-    pub(crate) map: Arc<MapServer>,
-    /// The number of polls that will hang.
-    pub(crate) lost: Mutex<u32>,
-}
-
-#[async_trait]
-impl MapService for LossyMap {
-    async fn chart(&self, newer_than: u64, deadline: Time) -> Result<Option<MapView>, MapError> {
-        if newer_than > 0 && take(&mut self.lost.lock()) {
-            std::future::pending::<()>().await;
-        }
-        self.map.chart(newer_than, deadline).await
-    }
-
-    async fn register(
-        &self,
-        registration: Registration,
-        deadline: Time,
-    ) -> Result<Incarnation, MapError> {
-        self.map.register(registration, deadline).await
-    }
-
-    async fn heartbeat(
-        &self,
-        heartbeat: Heartbeat,
-        deadline: Time,
-    ) -> Result<LeaseGrant, MapError> {
-        self.map.heartbeat(heartbeat, deadline).await
-    }
-
-    async fn news(
-        &self,
-        server: ServerId,
-        incarnation: Incarnation,
-        known: KnownVersions,
-        deadline: Time,
-    ) -> Result<Option<MapUpdate>, MapError> {
-        self.map.news(server, incarnation, known, deadline).await
-    }
-
-    async fn confirm(
-        &self,
-        server: ServerId,
-        incarnation: Incarnation,
-        fences: u64,
-        deadline: Time,
-    ) -> Result<(), MapError> {
-        self.map.confirm(server, incarnation, fences, deadline).await
-    }
-
-    async fn fence(&self, session: Fence, deadline: Time) -> Result<(), MapError> {
-        self.map.fence(session, deadline).await
-    }
-
-    async fn change(&self, change: map::Change, deadline: Time) -> Result<(), MapError> {
-        self.map.change(change, deadline).await
-    }
-
-    async fn reserve(
-        &self,
-        session: Fence,
-        request: SpaceRequest,
-        deadline: Time,
-    ) -> Result<u64, MapError> {
-        self.map.reserve(session, request, deadline).await
-    }
-
-    async fn servers(&self, deadline: Time) -> Result<Vec<ServerInfo>, MapError> {
-        self.map.servers(deadline).await
+    fn link(&self) -> MapClient {
+        MapClient::new(&self.world, vec![(1, self.map.clone())])
     }
 }
 
@@ -308,7 +244,7 @@ fn refused(refusal: Refusal) -> Step {
     Step::Reply(Reply::Refused(refusal))
 }
 
-fn take(count: &mut u32) -> bool {
+pub(crate) fn take(count: &mut u32) -> bool {
     let some = *count > 0;
     *count = count.saturating_sub(1);
     some
@@ -332,7 +268,7 @@ impl Servers {
             return Ok(refused(Refusal::NotReady));
         }
         match request {
-            Request::Read { group, chain, offset, length, freshness, .. } => {
+            Request::Read(Read { group, chain, offset, length, freshness, .. }) => {
                 assert_eq!(freshness, Freshness::Strong);
                 assert_eq!(BITS.of(map::MAIN, offset), group);
                 assert_eq!(offset / CHUNK, (offset + u64::from(length) - 1) / CHUNK);
@@ -343,10 +279,10 @@ impl Servers {
                 }
                 Ok(Step::Read { chain, offset, length: u64::from(length) })
             }
-            Request::Mutate { group, chain, ticket, change } => {
+            Request::Mutate { group, chain, ticket, mutation: Mutation::Data(change) } => {
                 self.mutate(me, group, chain, ticket, change)
             }
-            Request::Flush { groups } => {
+            Request::Member(MemberRequest::Flush { groups }) => {
                 for (group, chain) in &groups {
                     self.version(*group, *chain)?;
                 }

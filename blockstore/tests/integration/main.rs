@@ -2,12 +2,14 @@
 //! than running them.
 #![expect(clippy::unwrap_used, reason = "tests may panic")]
 
+mod calls;
 mod client;
 mod cluster;
 mod counter;
 mod drain;
 mod fake;
 mod full_disks;
+mod lossy_map;
 mod map;
 mod memory;
 mod rates;

@@ -2,11 +2,13 @@
 
 use std::{os::unix::net::UnixListener, path::Path, sync::Arc, time::Duration};
 
+use crate::calls::{call, renew};
+use blockstore::protocol::link::{Answer, Call};
 use blockstore::{
     Fence, Space,
     ids::{GroupBits, Incarnation, ServerId},
     map::{Change, Map, MapClient, MapConfig, MapServer, MapService, RemoteMap},
-    protocol::link::{Heartbeat, KnownVersions, MapLink, Registration, RestartState},
+    protocol::link::{Heartbeat, KnownVersions, Registration, RestartState},
 };
 use replica::{GroupConfig, GroupId, Host, LocalMesh};
 use tempfile::TempDir;
@@ -94,10 +96,10 @@ async fn map_survives_failover_and_restart() {
     let client = cluster.client();
     let deadline = || cluster.world.clock.now() + Duration::from_secs(8);
     for server in 1..=3 {
-        assert_eq!(client.register(start(server, 1), deadline()).await, Ok(Incarnation(1)));
+        let answer = call(&client, Call::Register(start(server, 1)), deadline()).await;
+        assert_eq!(answer, Answer::Registered(Incarnation(1)));
     }
-    let granted =
-        client.heartbeat(heartbeat(1, KnownVersions::default()), deadline()).await.unwrap();
+    let granted = renew(&client, heartbeat(1, KnownVersions::default()), deadline()).await;
     assert_eq!(granted.lease, LEASE);
     assert_eq!(granted.news.chains.len(), 16);
     let before = client.view(0, deadline()).await.unwrap().unwrap();
@@ -114,8 +116,8 @@ async fn map_survives_failover_and_restart() {
         loop {
             for server in 1..=3 {
                 let known = KnownVersions { map: after.version, fences: 0 };
-                let granted = client.heartbeat(heartbeat(server, known), deadline()).await.unwrap();
-                client.heartbeat(heartbeat(server, granted.news.known), deadline()).await.unwrap();
+                let granted = renew(&client, heartbeat(server, known), deadline()).await;
+                renew(&client, heartbeat(server, granted.news.known), deadline()).await;
             }
             cluster.world.clock.sleep(Duration::from_millis(50)).await;
         }
@@ -130,8 +132,7 @@ async fn map_survives_failover_and_restart() {
 
     let cluster = Cluster::start(dir.path()).await;
     let client = cluster.client();
-    let granted =
-        client.heartbeat(heartbeat(2, KnownVersions::default()), deadline()).await.unwrap();
+    let granted = renew(&client, heartbeat(2, KnownVersions::default()), deadline()).await;
     assert_eq!(granted.news.fenced, [Fence(9)]);
     assert_eq!(client.view(0, deadline()).await.unwrap().unwrap(), before);
 }
@@ -144,7 +145,12 @@ async fn with_frozen_coordinator(
     let map = MapServer::solo(world, settings());
     let until = world.clock.now() + Duration::from_secs(60);
     for server in 1..=3 {
-        map.register(start(server, 1), until).await.unwrap();
+        call(
+            &MapClient::new(world, vec![(1, map.clone())]),
+            Call::Register(start(server, 1)),
+            until,
+        )
+        .await;
     }
     let path = dir.join("frozen");
     // The kernel accepts connections for a stopped process, which never answers.

@@ -45,8 +45,8 @@ pub(crate) enum BackupCommand {
     Prune(Prune),
     /// Store the metadata of an old repository twice, as a new one does.
     ///
-    /// One lost file of the repository then costs only the data in it. Releases up to 0.4.0 refuse an
-    /// upgraded repository. After an interruption, run the command again.
+    /// One lost file of the repository then costs only the data in it. After an interruption, run
+    /// the command again.
     Upgrade(Upgrade),
 }
 

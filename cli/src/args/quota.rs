@@ -15,8 +15,7 @@ pub(crate) enum QuotaCommand {
     /// Limit the bytes and inodes of a directory tree, or change its limits.
     ///
     /// A new quota first counts the existing tree, which may be in use. If that is interrupted, no
-    /// limit applies until the command is run again. Quotas cannot be nested. The first quota of a
-    /// volume locks out programs of release 0.1.0 for good.
+    /// limit applies until the command is run again. Quotas cannot be nested.
     Set(SetQuota),
     /// Show the limits and the exact usage of the quota that a path belongs to.
     ///

@@ -110,7 +110,7 @@ impl Context<'_> {
 
     async fn add(&self, path: &Path, fast: Option<&Path>) -> Outcome<(Disk, bool)> {
         let disks = self.disks()?;
-        let (disk, is_new) = disks.add_with(path, fast).await?;
+        let (disk, is_new) = disks.add(path, fast).await?;
         let (server, shown) = (disk.server, disk.path.display());
         if !disks.is_running() {
             self.output

@@ -69,7 +69,7 @@ pub(super) async fn list(
 ) -> Outcome<(LockRows, Names)> {
     let rows = lockservice::shards::locks(service.clone(), deadline).await;
     let rows = rows.or_fail(Kind::Unreachable, || UNREACHABLE.into())?;
-    let sessions = service.sessions(deadline).await;
+    let sessions = service.list_sessions(lockservice::Reports::Fresh, deadline).await;
     Ok((rows, Names::new(sessions.or_fail(Kind::Unreachable, || UNREACHABLE.into())?)))
 }
 
@@ -186,11 +186,10 @@ fn waiter_cells(row: &WaiterRow) -> Vec<String> {
     ]
 }
 
-/// The system call that took an advisory lock. Version 4 mounts lock `WHOLE` for both.
+/// The system call that took an advisory lock.
 const fn call(range: ByteRange) -> &'static str {
     match range {
         ByteRange::FLOCK => "flock",
-        ByteRange::WHOLE => "unknown",
         _ => "fcntl",
     }
 }

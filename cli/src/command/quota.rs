@@ -58,7 +58,7 @@ pub(crate) async fn run(
             print_one(&with_fs(world, &target.client()?, false, timeout, work).await?, output);
         }
         QuotaCommand::Get { path } => {
-            print_one(&get_from_mount(world, path, timeout).await?, output);
+            print_one(&get_from_mount(path, timeout)?, output);
         }
         QuotaCommand::Ls(target) => {
             let rows =
@@ -106,7 +106,7 @@ impl Target {
     }
 }
 
-async fn get_from_mount(world: &World, path: &Path, timeout: Duration) -> Outcome<Row> {
+fn get_from_mount(path: &Path, timeout: Duration) -> Outcome<Row> {
     let (resolved, shown) = resolve(path, timeout)?;
     let mount = mount_table::containing(&resolved)?.ok_or_else(|| not_mounted(&shown))?;
     let cannot = || format!("cannot read the quota of {shown}");
@@ -115,11 +115,6 @@ async fn get_from_mount(world: &World, path: &Path, timeout: Duration) -> Outcom
     match control::quota(&resolved, timeout) {
         Ok(Some((quota, path))) => Ok(Row::new(quota, path.as_deref())),
         Ok(None) => Err(no_quota(&shown)),
-        Err(control::Error::Unsupported) => {
-            let target = &locate(path, timeout)?;
-            let work = async |fs: &Fs| get(fs, target).await;
-            with_fs(world, &target.client()?, true, timeout, work).await
-        }
         Err(error @ control::Error::Timeout(_)) => Err(error).or_fail(Kind::Unreachable, cannot),
         Err(control::Error::WriteBack(errno)) => Err(errno).or_fail(Kind::Failed, cannot),
         Err(error) => Err(error).or_fail(Kind::Failed, cannot),

@@ -21,9 +21,13 @@ pub(crate) async fn run(
     output: Output,
 ) -> Outcome {
     let service = service(world, cluster)?;
-    let rows = lockservice::shards::sessions(service, world.clock.now() + timeout)
-        .await
-        .or_fail(Kind::Unreachable, || UNREACHABLE.into())?;
+    let rows = lockservice::shards::list_sessions(
+        service,
+        lockservice::Reports::Fresh,
+        world.clock.now() + timeout,
+    )
+    .await
+    .or_fail(Kind::Unreachable, || UNREACHABLE.into())?;
     output.json(&json!({ "sessions": rows.iter().map(session_json).collect::<Vec<_>>() }));
     output.table(
         &[

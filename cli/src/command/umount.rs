@@ -195,7 +195,7 @@ fn is_read_only(mounted: &Mounted) -> bool {
     rows.iter().rfind(|row| row.mounted == *mounted).is_some_and(|row| row.flags.read_only)
 }
 
-/// Adds lost changes to `failure`, because a daemon from before 0.4 reports them only once.
+/// Adds lost changes to `failure`, which an earlier attempt may have found.
 fn with_loss(failure: Failure, synced: Result<(), control::Error>) -> Failure {
     match synced {
         Err(loss) if is_loss(loss) => {

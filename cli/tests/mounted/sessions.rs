@@ -24,7 +24,7 @@ pub(crate) fn crash(cluster: impl AsRef<Path>, pid: u32, path: &str) {
         // The kill comes first, so that the process gets no time to write back.
         kill(pid);
         wait_until("the killed process to exit", || !is_running(pid));
-        let rows = locks.sessions(deadline).await.unwrap();
+        let rows = locks.list_sessions(lockservice::Reports::Fresh, deadline).await.unwrap();
         for row in
             rows.iter().filter(|row| row.client.owner.split_whitespace().any(|word| word == path))
         {

@@ -1,13 +1,10 @@
 //! Resolves the paths in a configuration file: a relative path counts from the file's directory,
 //! and `~` is the home directory.
 //!
-//! Release 0.1.0 counted relative paths from the working directory. A directory or socket that
-//! exists there stays in use, because a server must not start on an empty directory by accident.
+//! A server must not start on an empty directory by accident, so a relative path is refused if only
+//! the directory below the working directory has a server's state.
 
-use std::{
-    os::unix::fs::FileTypeExt as _,
-    path::{Component, Path, PathBuf},
-};
+use std::path::{Component, Path, PathBuf};
 
 use world::Address;
 
@@ -22,7 +19,7 @@ pub struct Paths {
     pub(super) home: Option<PathBuf>,
 }
 
-/// Whether `init` or `join` has created `dir`. Release 0.1.0 had no such directories.
+/// Whether `init` or `join` has created `dir`.
 fn is_node_dir(dir: &Path) -> bool {
     dir.join("node.toml").exists()
 }
@@ -36,7 +33,7 @@ impl Paths {
         Self { base, working_dir, home: std::env::home_dir() }
     }
 
-    /// Resolves a path whose key release 0.1.0 did not have.
+    /// Resolves the path of a file.
     pub(super) fn resolve(&self, key: &str, path: &mut PathBuf) -> Result<(), String> {
         *path = self.expand(key, path)?;
         Ok(())
@@ -64,23 +61,23 @@ impl Paths {
     pub(super) fn resolve_dir(&self, key: &str, path: &mut PathBuf) -> Result<(), String> {
         // Every server creates this file in its directory.
         let has_state = |dir: &Path| dir.join("lock").exists();
-        let (previous, current) = (self.working_dir.join(&*path), self.expand(key, path));
-        let has_moved = current.as_ref().is_ok_and(|dir| has_state(dir)) && !has_state(&previous);
-        let may_be_previous = !path.as_os_str().is_empty() && !is_node_dir(&self.base);
-        let keep_previous = may_be_previous && previous.is_dir() && !has_moved;
-        *path = if keep_previous { Self::keep(key, previous, current) } else { current? };
+        let current = self.expand(key, path)?;
+        let other = self.working_dir.join(&*path);
+        if has_state(&other) && !has_state(&current) && !is_node_dir(&self.base) {
+            return Err(format!(
+                "{key} = {path:?} counts from the configuration file, but the server's state is in \
+                 {}: write that absolute path",
+                other.display()
+            ));
+        }
+        *path = current;
         Ok(())
     }
 
     /// Resolves the path of a Unix socket. Other addresses stay as they are.
     pub(super) fn resolve_socket(&self, key: &str, address: &mut Address) -> Result<(), String> {
         let Address::Unix(path) = address else { return Ok(()) };
-        let is_socket = |path: &Path| path.metadata().is_ok_and(|m| m.file_type().is_socket());
-        let has_parent = |path: &Path| path.parent().is_some_and(Path::is_dir);
-        let (previous, current) = (self.working_dir.join(&*path), self.expand(key, path));
-        let is_possible = current.as_ref().is_ok_and(|socket| has_parent(socket));
-        let keep_previous = is_socket(&previous) || (has_parent(&previous) && !is_possible);
-        let absolute = if keep_previous { Self::keep(key, previous, current) } else { current? };
+        let absolute = self.expand(key, path)?;
         let fits = |path: &&Path| path.as_os_str().len() <= MAX_SOCKET_PATH_BYTES;
         let relative = absolute.strip_prefix(&self.working_dir).ok();
         let Some(usable) = Some(absolute.as_path()).filter(fits).or(relative.filter(fits)) else {
@@ -92,19 +89,6 @@ impl Paths {
         };
         *path = usable.to_owned();
         Ok(())
-    }
-
-    /// Returns `previous`, with a warning unless `current` is the same file.
-    fn keep(key: &str, previous: PathBuf, current: Result<PathBuf, String>) -> PathBuf {
-        let real = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
-        if !current.is_ok_and(|current| real(&current) == real(&previous)) {
-            tracing::warn!(
-                "{key}: using {}, which was found from the working directory; a relative path \
-                 normally counts from the configuration file, so write this absolute path there",
-                previous.display()
-            );
-        }
-        previous
     }
 
     fn expand(&self, key: &str, path: &Path) -> Result<PathBuf, String> {

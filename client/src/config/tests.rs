@@ -106,41 +106,27 @@ fn sizes_take_units_and_few_servers_are_allowed() {
 }
 
 #[test]
-fn relative_directory_counts_from_the_file_unless_it_exists_from_the_working_directory() {
+fn relative_path_counts_from_the_file_and_hides_no_state() {
     let root = tempfile::tempdir().unwrap();
     let resolve = |path: &str| {
         let mut path = PathBuf::from(path);
-        paths(root.path()).resolve_dir("dir", &mut path).unwrap();
-        path.strip_prefix(root.path()).unwrap().display().to_string()
+        paths(root.path()).resolve_dir("dir", &mut path).map(|()| path)
     };
     let create = |path: &str| fs::create_dir_all(root.path().join(path)).unwrap();
-    assert_eq!(resolve("./data"), "etc/data");
-    assert_eq!(resolve("~/data"), "home/data");
+    let expected = Ok(root.path().join("etc/data"));
     create("cwd/data");
-    assert_eq!(resolve("data"), "cwd/data");
-    create("etc/data/lock");
-    assert_eq!(resolve("data"), "etc/data", "an unrelated directory must not hide the data");
+    assert_eq!(resolve("./data"), expected);
+    assert_eq!(resolve("~/data"), Ok(root.path().join("home/data")));
     create("cwd/data/lock");
-    assert_eq!(resolve("data"), "cwd/data");
-    create("cwd/~/data");
-    assert_eq!(resolve("~/data"), "cwd/~/data");
-    fs::create_dir_all(root.path().join("etc")).unwrap();
-    fs::write(root.path().join("etc/node.toml"), "").unwrap();
-    assert_eq!(resolve("data"), "etc/data", "a node never uses the working directory");
-}
+    let refusal = resolve("data").unwrap_err();
+    assert!(refusal.contains(root.path().join("cwd/data").to_str().unwrap()), "{refusal}");
+    create("etc/node.toml");
+    assert_eq!(resolve("data"), expected, "a node never uses the working directory");
+    fs::remove_dir(root.path().join("etc/node.toml")).unwrap();
+    create("etc/data/lock");
+    assert_eq!(resolve("data"), expected);
 
-#[test]
-fn relative_socket_counts_from_the_file_unless_it_exists_from_the_working_directory() {
-    let root = tempfile::tempdir().unwrap();
-    let resolve = |path: &str| {
-        let mut address = Address::Unix(path.into());
-        paths(root.path()).resolve_socket("listen", &mut address).unwrap();
-        address
-    };
-    fs::create_dir_all(root.path().join("cwd/run")).unwrap();
-    fs::create_dir_all(root.path().join("etc")).unwrap();
-    assert_eq!(resolve("s"), Address::Unix(root.path().join("etc/s")));
-    assert_eq!(resolve("run/s"), Address::Unix(root.path().join("cwd/run/s")));
-    std::os::unix::net::UnixListener::bind(root.path().join("cwd/s")).unwrap();
-    assert_eq!(resolve("s"), Address::Unix(root.path().join("cwd/s")));
+    let mut address = Address::Unix("s".into());
+    paths(root.path()).resolve_socket("listen", &mut address).unwrap();
+    assert_eq!(address, Address::Unix(root.path().join("etc/s")));
 }

@@ -25,7 +25,7 @@ const COMMAND_DELAY: Duration = Duration::from_secs(1);
 const MIN_INTERVAL: Duration = Duration::from_millis(200);
 /// The longest time between two surveys while a group has no leader.
 const LEADERLESS_INTERVAL: Duration = Duration::from_secs(1);
-/// The same while a member is down, or runs version 4 and cannot report changes.
+/// The same while a member is down.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The same while all members report changes.
 const WATCH_INTERVAL: Duration = Duration::from_secs(30);
@@ -134,17 +134,16 @@ async fn follow(world: World, directory: Arc<Directory>, refresh: Arc<Notify>, d
 /// Waits until a coordinator reports a change or goes away, or the next survey is due. Returns the
 /// addresses in the report, because the coordinator may be gone by the time of that survey.
 async fn wait_for_change(world: &World, directory: &Directory, survey: &Survey) -> Vec<Address> {
-    let watchable = || survey.replies().filter(|(_, _, reply)| reply.generation != 0);
     let interval = if !survey.has_leaders() {
         LEADERLESS_INTERVAL
-    } else if survey.down().is_empty() && watchable().count() == survey.replies().count() {
+    } else if survey.down().is_empty() {
         WATCH_INTERVAL
     } else {
         POLL_INTERVAL
     };
     let deadline = world.clock.now() + interval;
     let mut waits = FuturesUnordered::new();
-    for (_, address, reply) in watchable() {
+    for (_, address, reply) in survey.replies() {
         let (connection, generation) = (directory.connection(address), reply.generation);
         waits.push(async move { connection.wait_for_change(generation, deadline).await });
     }

@@ -80,7 +80,7 @@ impl Survey {
         }
     }
 
-    /// Records addresses for the members whose address no coordinator reports, as in version 4.
+    /// Records addresses for the members whose address no coordinator reports.
     pub(super) fn add_addresses(&mut self, peers: &[Peer]) {
         for peer in peers {
             self.addresses.entry(NodeId(peer.node)).or_insert_with(|| peer.address.clone());
@@ -194,7 +194,7 @@ impl Survey {
         u32::try_from(groups - 1).ok().filter(|shards| *shards > 0)
     }
 
-    /// The session lease. Version 4 coordinators do not report it.
+    /// The session lease.
     pub fn lease(&self) -> Option<Duration> {
         let mut replies = self.member_replies();
         replies

@@ -115,7 +115,7 @@ impl File {
             strip: !open.client.is_root(),
             ..SetAttributes::default()
         };
-        open.inode.changes().setattr(open.inode.ino(), change).await.map(drop).or_io()
+        open.inode.fs().setattr(open.inode.ino(), change).await.map(drop).or_io()
     }
 
     /// Makes the contents, the attributes and the name durable. Reports a failed earlier write-back.

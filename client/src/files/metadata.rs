@@ -153,6 +153,6 @@ impl Client {
             }
         }
         let change = SetAttributes { mode: Some(mode), ..SetAttributes::default() };
-        inode.changes().setattr(inode.ino(), change).await.map(drop).or_io()
+        inode.fs().setattr(inode.ino(), change).await.map(drop).or_io()
     }
 }

@@ -112,7 +112,7 @@ impl OpenFile {
         } else if !data.is_empty() {
             self.remove_privileges().await?;
             let data = Bytes::copy_from_slice(data);
-            self.set_position(self.inode.changes().append(self.inode.ino(), data).await.or_io()?);
+            self.set_position(self.inode.fs().append(self.inode.ino(), data).await.or_io()?);
         }
         self.advance(data.len());
         Ok(())
@@ -128,7 +128,7 @@ impl OpenFile {
         }
         for piece in data.chunks(MAX_IO_BYTES) {
             self.inode
-                .changes()
+                .fs()
                 .write(self.inode.ino(), offset, Bytes::copy_from_slice(piece))
                 .await
                 .or_io()?;

@@ -3,7 +3,7 @@
 use std::{io, path::Path};
 
 use fs::{
-    FileError, Handle, Kind, Links, Place,
+    Handle, Kind, Links, Place,
     permissions::{READ, WRITE},
 };
 use rustix::io::Errno;
@@ -116,7 +116,7 @@ impl OpenOptions {
             }
             match client.view().create(&parent, &name, self.mode).await {
                 // Another client has created the file first.
-                Err(FileError::Fs(fs::Error::Exists)) if !self.create_new => {}
+                Err(fs::Error::Exists) if !self.create_new => {}
                 created => return Ok(File::new(client, created.or_io()?, mode)),
             }
         }

@@ -2,7 +2,7 @@
 
 use std::{io, os::unix::ffi::OsStrExt as _, path::Path};
 
-use fs::{FileError, FilePath, Handle, Links, Place, Target, View};
+use fs::{FilePath, Handle, Links, Place, Target, View};
 use rustix::io::Errno;
 
 use super::session::Client;
@@ -13,22 +13,19 @@ pub(super) trait OrIo<T> {
     fn or_io(self) -> io::Result<T>;
 }
 
-impl<T, E: Into<FileError>> OrIo<T> for Result<T, E> {
+impl<T> OrIo<T> for Result<T, fs::Error> {
     fn or_io(self) -> io::Result<T> {
         self.map_err(|error| {
-            let error: FileError = error.into();
             let plain = io::Error::from_raw_os_error(error.errno());
             match error {
-                FileError::Denied
-                | FileError::NotOwner
-                | FileError::Loop
-                | FileError::Fs(
-                    fs::Error::NotFound
-                    | fs::Error::NotDirectory
-                    | fs::Error::IsDirectory
-                    | fs::Error::Invalid,
-                ) => plain,
-                _ => io::Error::new(plain.kind(), fs::Error::from(error)),
+                fs::Error::Denied
+                | fs::Error::NotOwner
+                | fs::Error::Loop
+                | fs::Error::NotFound
+                | fs::Error::NotDirectory
+                | fs::Error::IsDirectory
+                | fs::Error::Invalid => plain,
+                _ => io::Error::new(plain.kind(), error),
             }
         })
     }

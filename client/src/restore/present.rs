@@ -79,7 +79,6 @@ impl Present {
         let touched = |range: &Range<u64>| range.start / CHUNK..range.end.div_ceil(CHUNK);
         let mut bytes = 0;
         for chunk in ranges.iter().flat_map(touched).collect::<BTreeSet<u64>>() {
-            // Servers before 0.6 cannot tell.
             let Ok(own) = self.disk.stored_blocks(chunk, true).await else { return u64::MAX };
             for own in own {
                 let after = &ranges[ranges.partition_point(|it| it.end <= own.offset)..];

@@ -19,7 +19,7 @@ const LEASE: Duration = Duration::from_secs(30);
 pub(crate) struct Cluster {
     pub(crate) world: World,
     pub(crate) map: Arc<MapServer>,
-    services: client::Cluster,
+    pub(crate) services: client::Cluster,
     _servers: (LocalLocks, Arc<Server>),
 }
 

@@ -10,6 +10,8 @@ use parking_lot::Mutex;
 use world::testing::virtual_time;
 
 use crate::cluster::Cluster;
+use blockstore::map::{MapClient, MapRpc, RemoteMap};
+use wire::{ClusterId, Identity, NodeId, Role};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -101,4 +103,23 @@ async fn failed_scheduled_snapshot_is_retried_after_ten_minutes() {
     cluster.sleep(MINUTE).await;
     assert!(is_taken().await);
     assert_eq!(*checks.0.lock(), [true, false, true]);
+}
+
+#[virtual_time]
+#[test]
+async fn mount_keeps_its_quorum_although_the_map_answers_late() {
+    let mut cluster = Cluster::start().await;
+    let world = cluster.world.clone();
+    let me = Identity::new(ClusterId(1), NodeId(1), Role::Coordinator);
+    let address = "10.0.0.1:7400".parse().unwrap();
+    let remote = Arc::new(RemoteMap::new(&world, me, &address));
+    cluster.services.map = MapClient::new(&world, vec![(1, remote)]);
+    let serve = async {
+        cluster.sleep(MINUTE * 2 / 3).await;
+        let service = MapRpc::serve(&world, cluster.map.clone(), Arc::new(|_| None));
+        wire::Server::new(&world, me).service(service).serve(&address).await.unwrap()
+    };
+    let connector = cluster.connector("mount");
+    let (connection, _serving) = tokio::join!(connector.connect(), serve);
+    assert!(connection.unwrap().fs().uses_journal_quorum());
 }

@@ -89,8 +89,7 @@ impl Client {
         Self { world: world.clone(), transport }
     }
 
-    /// Fetches the report. Returns `None` from a server that answers but has no report, as in
-    /// release 0.1.0.
+    /// Fetches the report. Returns `None` if it is malformed.
     ///
     /// # Errors
     /// If the server does not answer by `deadline`, or refuses the caller.
@@ -110,14 +109,7 @@ impl Client {
                 client.call(request, deadline).await?.body.into()
             }
             Transport::Grpc(mut client) => {
-                let call = |request| async move {
-                    match client.report(request).await {
-                        Err(status) if status.code() == tonic::Code::Unimplemented => {
-                            Ok(Response::new(ReportReply::default()))
-                        }
-                        reply => reply,
-                    }
-                };
+                let call = |request| async move { client.report(request).await };
                 wire::unary(&self.world, deadline, ReportRequest {}, call).await?.json
             }
         })

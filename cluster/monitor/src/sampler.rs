@@ -160,7 +160,7 @@ impl Sampler {
         if let Some(recent) = self.if_recent(cached.as_ref()) {
             return recent;
         }
-        let (cluster, conditions) = self.source.cluster_with_conditions().await;
+        let (cluster, conditions) = self.source.cluster().await;
         let observed = (Arc::new(cluster), Arc::new(conditions));
         *cached = Some((self.world.clock.now(), observed.clone()));
         observed
@@ -197,7 +197,7 @@ impl Sampler {
             if is_down { None } else { self.report(process).await.ok() }
         }));
         let jobs =
-            async { if with_jobs { self.source.submitted_jobs(&cluster).await } else { vec![] } };
+            async { if with_jobs { self.source.jobs(&cluster, true).await } else { vec![] } };
         let usage = async { if with_jobs { self.usage().await } else { None } };
         let has_events = with_jobs && !cluster.is_leaderless;
         let events = async { if has_events { self.source.events(MAX_EVENTS).await } else { None } };

@@ -24,15 +24,11 @@ pub struct Submission {
 /// Reads a cluster. Every method has its own deadline.
 #[async_trait]
 pub trait Source: Send + Sync {
-    /// Returns the state of the cluster, also during an outage.
-    async fn cluster(&self) -> ClusterState;
-    /// Like [`Source::cluster`], with the conditions of the same moment.
-    async fn cluster_with_conditions(&self) -> (ClusterState, Conditions) {
-        (self.cluster().await, Conditions::default())
-    }
+    /// Returns the state of the cluster, also during an outage, and the conditions of the same moment.
+    async fn cluster(&self) -> (ClusterState, Conditions);
     /// Returns only the sessions, which costs less than the whole state; `None` during an outage.
     async fn sessions(&self) -> Option<Vec<Session>> {
-        let cluster = self.cluster().await;
+        let (cluster, _) = self.cluster().await;
         (!cluster.is_leaderless).then_some(cluster.sessions)
     }
     /// Measures who uses the space, which may take minutes; `None` during an outage.
@@ -42,12 +38,7 @@ pub trait Source: Send + Sync {
     /// Fetches the report of a server, or says why there is none.
     async fn report(&self, server: &Server) -> Result<Report, String>;
     /// Lists the running jobs, and after them the recent ones if `finished` is set.
-    async fn jobs(&self, cluster: &ClusterState, finished: bool) -> Vec<Job>;
-    /// As [`Source::jobs`] with the finished ones, and who has started each.
-    async fn submitted_jobs(&self, cluster: &ClusterState) -> Vec<(Job, Submission)> {
-        let jobs = self.jobs(cluster, true).await;
-        jobs.into_iter().map(|job| (job, Submission::default())).collect()
-    }
+    async fn jobs(&self, cluster: &ClusterState, finished: bool) -> Vec<(Job, Submission)>;
     /// The last `count` events, oldest first; `None` if they are unreadable.
     async fn events(&self, _count: usize) -> Option<Vec<Event>> {
         None

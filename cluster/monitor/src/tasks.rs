@@ -17,7 +17,7 @@ pub struct Tasks {
     pub process: u64,
     /// For each name, the task that has been failing longest, or else the last to fail.
     pub by_name: BTreeMap<String, TaskState>,
-    /// Releases before 0.6 send none.
+    /// What the process lacks on its machine.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub limitations: BTreeSet<Limitation>,
 }
@@ -76,7 +76,7 @@ impl Tasks {
         Self { process: *PROCESS, by_name, limitations: LIMITATIONS.lock().clone() }
     }
 
-    /// The tasks in a report or in stats. Releases before 0.4 send none.
+    /// The tasks in a report or in stats.
     #[must_use]
     pub fn find_in(json: &serde_json::Value) -> Option<Self> {
         Self::deserialize(json.get(Self::KEY)?).ok()

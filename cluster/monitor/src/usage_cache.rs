@@ -98,15 +98,15 @@ mod tests {
             Some(Usage::default())
         }
 
-        async fn cluster(&self) -> ClusterState {
-            ClusterState::default()
+        async fn cluster(&self) -> (ClusterState, crate::Conditions) {
+            Default::default()
         }
 
         async fn report(&self, _: &Server) -> Result<Report, String> {
             Ok(Report::default())
         }
 
-        async fn jobs(&self, _: &ClusterState, _: bool) -> Vec<Job> {
+        async fn jobs(&self, _: &ClusterState, _: bool) -> Vec<(Job, crate::Submission)> {
             Vec::new()
         }
 

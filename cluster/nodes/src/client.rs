@@ -113,7 +113,7 @@ impl EnrollmentClient {
     }
 
     /// As [`Self::join`], and claims the node of an `adoption`. Also returns the failure domain that
-    /// was recorded. A coordinator before version 6 ignores the claim.
+    /// was recorded.
     ///
     /// # Errors
     /// [`Error::Refused`] with the coordinator's reason, or [`Error::Unreachable`] at `deadline`.

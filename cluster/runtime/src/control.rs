@@ -38,7 +38,7 @@ pub enum Error {
     )]
     Failed,
     /// The daemon does not know the request.
-    #[error("the daemon is from an earlier release, which cannot write back on request")]
+    #[error("the daemon is from a release before 0.6.0: unmount and mount again")]
     Unsupported,
     /// The kernel refused this user.
     #[error("the mount belongs to another user and was made without allow_other")]
@@ -81,17 +81,12 @@ pub struct Daemon {
     /// The abstract Unix socket on which users without the node's key submit jobs.
     #[serde(default)]
     pub job_proxy: Option<String>,
-    /// The id of the cluster, in hexadecimal. A backup has none, and neither has release 0.3.
+    /// The id of the cluster, in hexadecimal. A backup has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     cluster: Option<String>,
 }
 
 impl Daemon {
-    /// The description of this process, as JSON.
-    pub fn describe_self(synchronous: bool, origin: Origin, job_proxy: Option<String>) -> String {
-        cluster::describe_daemon(synchronous, origin, job_proxy, None)
-    }
-
     /// The process id, if the daemon runs in this PID namespace.
     pub fn local_pid(&self) -> Option<u32> {
         (self.pid_namespace == pid_namespace()).then_some(self.pid)
@@ -113,9 +108,7 @@ pub fn daemon(mountpoint: &Path, timeout: Duration) -> Result<Daemon, Error> {
 
 /// Asks the daemon of `mountpoint` whether it can serve. Does not involve the cluster.
 pub fn state(mountpoint: &Path, timeout: Duration) -> Result<MountState, Error> {
-    let value = read_attribute(mountpoint, fs::control::STATE, timeout).map_err(|error| {
-        if matches!(error, Error::WriteBack(_)) { Error::Unsupported } else { error }
-    })?;
+    let value = read_attribute(mountpoint, fs::control::STATE, timeout)?;
     serde_json::from_slice(&value).map_err(|_| Error::Unsupported)
 }
 
@@ -127,16 +120,10 @@ pub fn sync(mountpoint: &Path, timeout: Duration) -> Result<(), Error> {
 
 /// The directory of the volume that `mountpoint` shows, or `None` if it shows the whole volume.
 pub fn subdir(mountpoint: &Path, timeout: Duration) -> Result<Option<String>, Error> {
-    let path = match read_attribute(mountpoint, fs::control::ROOT, timeout) {
-        Err(Error::Unsupported) => read_attribute(mountpoint, fs::control::SUBDIR, timeout),
-        path => path,
-    };
-    match path {
+    match read_attribute(mountpoint, fs::control::ROOT, timeout) {
         Ok(path) => Ok((path != b"/").then(|| String::from_utf8_lossy(&path).into_owned())),
         Err(Error::WriteBack(Errno::STALE)) => Err(Error::SubdirGone),
         Err(Error::WriteBack(Errno::ROFS)) => Err(Error::Snapshot),
-        // An earlier release looks the name up as a stored attribute, which can fail with EIO.
-        Err(Error::Unsupported | Error::WriteBack(Errno::IO)) => Ok(None),
         Err(error) => Err(error),
     }
 }

@@ -20,7 +20,7 @@ pub const REPORT_ENV: &str = "PLUMERIA_REPORT";
 /// Environment variable, set in a child that must exit with its parent. The parent holds the other
 /// end of the child's standard input.
 pub const TIED_ENV: &str = "PLUMERIA_TIED";
-/// The release of the parent of a tied process. Releases before 0.6.0 do not set it.
+/// The release of the parent of a tied process.
 pub(crate) const PARENT_RELEASE_ENV: &str = "PLUMERIA_PARENT_RELEASE";
 
 /// The start of a line with which a child says why it is not ready yet.

@@ -78,7 +78,6 @@ fn root_of(mount: &MountEntry, timeout: Duration) -> Outcome<String> {
         Ok(path) => return Ok(String::from_utf8_lossy(&path).into_owned()),
         Err(Error::WriteBack(Errno::NOTDIR)) => "a single file",
         Err(Error::WriteBack(Errno::STALE)) => "a directory that was removed, or is in a snapshot",
-        Err(Error::Unsupported) => "a mount whose daemon is from an earlier release",
         Err(Error::WriteBack(Errno::ROFS)) => {
             return Err(Error::Snapshot).or_fail(Kind::Failed, cannot);
         }

@@ -51,7 +51,7 @@ pub async fn sessions(
     let rows = access
         .services
         .locks
-        .sessions(world.clock.now() + timeout)
+        .list_sessions(lockservice::Reports::Fresh, world.clock.now() + timeout)
         .await
         .or_fail(Kind::Unreachable, || UNREACHABLE.into())?;
     Ok(rows.into_iter().map(SessionRow::from).collect())

@@ -116,7 +116,7 @@ impl Repair<'_> {
         loop {
             match Exclusion::acquire(self.world, self.clerk, self.timeout).await {
                 Err(error)
-                    if error.refusal() == Some(fs::RefusalKind::VolumeInUse)
+                    if matches!(error, fs::Error::Refused(fs::Refusal::InUseDuringRepair(_)))
                         && clock.now() < deadline => {}
                 result => return result,
             }

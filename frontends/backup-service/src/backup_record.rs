@@ -87,7 +87,7 @@ pub enum LastBackup {
 
 impl LastBackup {
     /// Whether both have the same volume and history, and this one is of a later snapshot.
-    pub fn is_later_than(&self, other: &Self) -> bool {
+    pub(crate) fn is_later_than(&self, other: &Self) -> bool {
         let place = |it: &Self| match it {
             Self::Known { point, volume, history } => {
                 Some(([volume.clone(), history.clone()], point.step))

@@ -47,7 +47,7 @@ impl<'a> BackupSource<'a> {
     }
 
     /// Sets the record of the volume's backups in `repository`, which is a hexadecimal number.
-    pub async fn set_record(&self, repository: &str, record: &Value) -> Outcome {
+    pub(crate) async fn set_record(&self, repository: &str, record: &Value) -> Outcome {
         if !self.is_admin() {
             return self
                 .delegate(BackupAction::SetRecord(repository.to_owned(), record.clone()))
@@ -57,7 +57,7 @@ impl<'a> BackupSource<'a> {
     }
 
     /// Deletes the record of the volume's backups in `repository`.
-    pub async fn delete_record(&self, repository: &str) -> Outcome {
+    pub(crate) async fn delete_record(&self, repository: &str) -> Outcome {
         if !self.is_admin() {
             return self.delegate(BackupAction::DeleteRecord(repository.to_owned())).await;
         }

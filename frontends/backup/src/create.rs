@@ -170,7 +170,8 @@ impl BackupSession {
         snapshots.filter(|it| exists(it)).cloned().collect()
     }
 
-    /// Copies `snapshot` of `source`, and finishes the backup. The future may be dropped at any time.
+    /// Copies `snapshot` of `source`, and finishes a backup that has no ancestry. The future may be
+    /// dropped at any time.
     ///
     /// # Errors
     /// If the volume or the storage fails, or the lock was lost. A new backup that is listed all the

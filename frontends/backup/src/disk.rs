@@ -98,7 +98,7 @@ impl BackupDisk {
 }
 
 #[async_trait]
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
+#[deny(clippy::missing_trait_methods, reason = "the defaults suit only test doubles")]
 impl VirtualDisk for BackupDisk {
     async fn read(&self, at: Offset, length: u64) -> Result<Bytes, blockstore::Error> {
         let beyond = blockstore::Error::Invalid("the range ends beyond the disk");

@@ -102,7 +102,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         let ino = self.root.resolve(ino);
         let (handle, process) = (handle.map(|handle| handle.0), process(request));
         self.run(Op::Getattr, ino.0, request, reply, |fs| async move {
-            fs.getattr_by(Ino(ino.0), handle, process).await
+            fs.getattr(Ino(ino.0), handle, process).await
         });
     }
 
@@ -132,7 +132,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         let fs = self.fs.clone();
         self.runner.run(&self.fs, call, reply, async move {
             handle.map_or(Ok(()), |handle| fs.check_handle(Ino(ino.0), handle.0))?;
-            fs.setattr_by(Ino(ino.0), process, set, kill_suid_gid).await
+            fs.setattr(Ino(ino.0), process, set, kill_suid_gid).await
         });
     }
 
@@ -295,7 +295,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         let (options, process) = (write_options_in(write_flags, flags.0), process(request));
         self.run(Op::Write, ino.0, request, reply, |fs| async move {
             let _counted = counted;
-            fs.write_by(Ino(ino.0), handle.0, offset, bytes, options, process).await?;
+            fs.write(Ino(ino.0), handle.0, offset, bytes, options, process).await?;
             Ok(written)
         });
     }
@@ -402,7 +402,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
 
     fn statfs(&self, request: &Request, ino: INodeNo, reply: ReplyStatfs) {
         let ino = Ino(self.root.resolve(ino).0);
-        self.run(Op::Statfs, ino.0, request, reply, |fs| async move { fs.space_at(ino).await });
+        self.run(Op::Statfs, ino.0, request, reply, |fs| async move { fs.space(ino).await });
     }
 
     fn getxattr(
@@ -436,7 +436,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         let Some(mode) = xattr_mode_in(flags.bits()) else { return reply.fail(Errno::INVAL) };
         let (name, value, process) = (name.as_bytes().to_vec(), value.to_vec(), process(request));
         self.run(Op::Setxattr, ino.0, request, reply, |fs| async move {
-            fs.setxattr_by(Ino(ino.0), &name, &value, mode, process).await
+            fs.setxattr(Ino(ino.0), &name, &value, mode, process).await
         });
     }
 
@@ -471,7 +471,7 @@ impl<F: FileSystem> fuser::Filesystem for Adapter<F> {
         let process = process(request);
         self.run(Op::Fallocate, ino.0, request, reply, |fs| async move {
             fs.check_handle(Ino(ino.0), handle.0)?;
-            fs.allocate_by(Ino(ino.0), offset, length, operation, process).await
+            fs.allocate(Ino(ino.0), offset, length, operation, process).await
         });
     }
 

@@ -45,9 +45,7 @@ pub trait FileSystem: Send + Sync + 'static {
     }
 
     /// A counter that grows while write-back makes progress. No request times out while it does.
-    fn progress(&self) -> u64 {
-        0
-    }
+    fn progress(&self) -> u64;
 
     /// Called just before a request fails whose operation is still running.
     fn failing_early(&self, _call: crate::current_call::Call) {}
@@ -80,18 +78,8 @@ pub trait FileSystem: Send + Sync + 'static {
         &self,
         ino: Ino,
         handle: Option<u64>,
-    ) -> impl Future<Output = Result<(Attributes, std::time::Duration)>> + Send;
-
-    /// As [`FileSystem::getattr`], with the calling thread.
-    fn getattr_by(
-        &self,
-        ino: Ino,
-        handle: Option<u64>,
         process: Process,
-    ) -> impl Future<Output = Result<(Attributes, std::time::Duration)>> + Send {
-        let _ = process;
-        self.getattr(ino, handle)
-    }
+    ) -> impl Future<Output = Result<(Attributes, std::time::Duration)>> + Send;
 
     /// As [`FileSystem::getattr`], with the birth time if it is known.
     fn statx(
@@ -115,27 +103,15 @@ pub trait FileSystem: Send + Sync + 'static {
         std::future::ready(Err(Errno::NOTTY))
     }
 
-    /// Changes attributes. The file system, not the kernel, must clear the setuid and setgid bits
-    /// when the owner changes, or when a caller other than root changes the size.
+    /// Changes attributes. The file system, not the kernel, must clear the setuid and setgid bits when
+    /// the owner changes, and with `clear_set_id`.
     fn setattr(
-        &self,
-        ino: Ino,
-        caller: Caller,
-        set: SetAttributes,
-    ) -> impl Future<Output = Result<(Attributes, std::time::Duration)>> + Send;
-
-    /// As [`FileSystem::setattr`], with the calling thread. `clear_set_id` is the kernel's request
-    /// to clear the setuid and setgid bits.
-    fn setattr_by(
         &self,
         ino: Ino,
         process: Process,
         set: SetAttributes,
         clear_set_id: bool,
-    ) -> impl Future<Output = Result<(Attributes, std::time::Duration)>> + Send {
-        let _ = clear_set_id;
-        self.setattr(ino, process.caller(), set)
-    }
+    ) -> impl Future<Output = Result<(Attributes, std::time::Duration)>> + Send;
 
     /// The target of a symbolic link.
     fn readlink(&self, ino: Ino) -> impl Future<Output = Result<Bytes>> + Send;
@@ -253,21 +229,8 @@ pub trait FileSystem: Send + Sync + 'static {
         offset: u64,
         bytes: Bytes,
         options: WriteOptions,
-    ) -> impl Future<Output = Result<u64>> + Send;
-
-    /// As [`FileSystem::write`], with the calling thread.
-    fn write_by(
-        &self,
-        ino: Ino,
-        handle: u64,
-        offset: u64,
-        bytes: Bytes,
-        options: WriteOptions,
         process: Process,
-    ) -> impl Future<Output = Result<u64>> + Send {
-        let _ = process;
-        self.write(ino, handle, offset, bytes, options)
-    }
+    ) -> impl Future<Output = Result<u64>> + Send;
 
     /// Called when a descriptor of the file is closed. `close` returns the error.
     fn flush(&self, ino: Ino, handle: u64) -> impl Future<Output = Result<()>> + Send;
@@ -313,14 +276,8 @@ pub trait FileSystem: Send + Sync + 'static {
         std::future::ready(Ok(()))
     }
 
-    /// Returns the space usage, for `statfs`.
-    fn space(&self) -> impl Future<Output = Result<Space>> + Send;
-
-    /// As [`FileSystem::space`], for a `statfs` of the inode `ino`.
-    fn space_at(&self, ino: Ino) -> impl Future<Output = Result<Space>> + Send {
-        let _ = ino;
-        self.space()
-    }
+    /// Returns the space usage, for a `statfs` of the inode `ino`.
+    fn space(&self, ino: Ino) -> impl Future<Output = Result<Space>> + Send;
 
     /// The value of an extended attribute; `ENODATA` if there is none.
     fn getxattr(&self, ino: Ino, name: &[u8]) -> impl Future<Output = Result<Bytes>> + Send {
@@ -341,22 +298,10 @@ pub trait FileSystem: Send + Sync + 'static {
         name: &[u8],
         value: &[u8],
         mode: XattrMode,
-        caller: Caller,
-    ) -> impl Future<Output = Result<()>> + Send {
-        let _ = (ino, name, value, mode, caller);
-        std::future::ready(Err(Errno::OPNOTSUPP))
-    }
-
-    /// As [`FileSystem::setxattr`], with the calling thread.
-    fn setxattr_by(
-        &self,
-        ino: Ino,
-        name: &[u8],
-        value: &[u8],
-        mode: XattrMode,
         process: Process,
     ) -> impl Future<Output = Result<()>> + Send {
-        self.setxattr(ino, name, value, mode, process.caller())
+        let _ = (ino, name, value, mode, process);
+        std::future::ready(Err(Errno::OPNOTSUPP))
     }
 
     /// Removes an extended attribute; `ENODATA` if there is none.
@@ -412,21 +357,9 @@ pub trait FileSystem: Send + Sync + 'static {
         std::future::ready(Ok(()))
     }
 
-    /// Reserves, punches or zeroes `length` bytes of a file, starting at `offset`.
+    /// Reserves, punches or zeroes `length` bytes of a file, starting at `offset`. The file system must
+    /// clear the setuid and setgid bits unless [`Process::can_keep_set_id`].
     fn allocate(
-        &self,
-        ino: Ino,
-        offset: u64,
-        length: u64,
-        mode: Allocate,
-    ) -> impl Future<Output = Result<()>> + Send {
-        let _ = (ino, offset, length, mode);
-        std::future::ready(Err(Errno::OPNOTSUPP))
-    }
-
-    /// As [`FileSystem::allocate`], with the calling thread. The file system must clear the setuid
-    /// and setgid bits unless [`Process::can_keep_set_id`].
-    fn allocate_by(
         &self,
         ino: Ino,
         offset: u64,
@@ -434,8 +367,8 @@ pub trait FileSystem: Send + Sync + 'static {
         mode: Allocate,
         process: Process,
     ) -> impl Future<Output = Result<()>> + Send {
-        let _ = process;
-        self.allocate(ino, offset, length, mode)
+        let _ = (ino, offset, length, mode, process);
+        std::future::ready(Err(Errno::OPNOTSUPP))
     }
 
     /// Copies a range, or a first part of it, and returns its length. After `ENOSYS` or `EOPNOTSUPP`

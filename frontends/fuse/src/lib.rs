@@ -83,7 +83,7 @@ pub use rustix::io::Errno;
 pub use session::{
     Ended, Session,
     handover::{ConnectionState, take_over},
-    serve, serve_with,
+    serve,
 };
 pub use types::{
     Allocate, Attributes, Caller, DirEntry, Entry, FileLock, Found, Ino, Kind, LockKind, NewNode,

@@ -62,7 +62,7 @@ pub enum Restriction {
     Programs,
 }
 
-/// Further options, for [`serve_with`](crate::serve_with). All are off by default.
+/// Further options, for [`crate::serve`]. All are off by default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ExtraOptions {
     /// Mount as `fuseblk`, the only FUSE type for which the kernel forwards `sync` and makes
@@ -84,8 +84,6 @@ pub struct ExtraOptions {
     /// Take the place of a dead Plumeria mount on the mount point. For root on Linux 6.5 and later,
     /// the directory underneath is not visible at any moment.
     pub replace_dead: bool,
-    /// The source does not name the volume that is mounted. Only the file system uses this.
-    pub source_omits_volume: bool,
     /// Allow ID-mapped bind mounts (Linux 6.12), if other users may access the mount. The kernel then
     /// sends a user and a group only with requests that create an inode.
     pub idmap: bool,

@@ -69,19 +69,6 @@ pub async fn serve<F: FileSystem>(
     fs: Arc<F>,
     path: &Path,
     options: &Options,
-) -> Result<Session, Error> {
-    serve_with(world, fs, path, options, ExtraOptions::default()).await
-}
-
-/// As [`serve`], with further options.
-///
-/// # Errors
-/// As for [`serve`].
-pub async fn serve_with<F: FileSystem>(
-    world: &World,
-    fs: Arc<F>,
-    path: &Path,
-    options: &Options,
     extra: ExtraOptions,
 ) -> Result<Session, Error> {
     let path = match check_mount_point(world, path, options.hide).await {

@@ -47,7 +47,7 @@ impl Mount {
         let tiny = Arc::new(Tiny::new());
         let served = runtime.block_on(async {
             let world = World::real();
-            serve(&world, tiny.clone(), dir.path(), options).await
+            serve(&world, tiny.clone(), dir.path(), options, fuse::ExtraOptions::default()).await
         });
         match served {
             Ok(session) => Some(Self { tiny, session: Some(session), dir, runtime }),
@@ -374,7 +374,15 @@ fn busy_mount_stays_usable() {
         .unwrap();
     let again = mount.runtime.block_on(async {
         let world = World::real();
-        serve(&world, mount.tiny.clone(), mount.dir.path(), &Options::default()).await.map(|_| ())
+        serve(
+            &world,
+            mount.tiny.clone(),
+            mount.dir.path(),
+            &Options::default(),
+            fuse::ExtraOptions::default(),
+        )
+        .await
+        .map(|_| ())
     });
     assert!(matches!(again, Err(Error::AlreadyMounted { .. })));
     drop(held);
@@ -402,8 +410,15 @@ fn abort_fails_callers_and_kills_mount() {
         let deadline = world.clock.now() + DEADLINE;
         loop {
             let path = mount.dir.path();
-            let again =
-                serve(&world, mount.tiny.clone(), path, &Options::default()).await.map(drop);
+            let again = serve(
+                &world,
+                mount.tiny.clone(),
+                path,
+                &Options::default(),
+                fuse::ExtraOptions::default(),
+            )
+            .await
+            .map(drop);
             // The event loop notices the abort slightly later than the callers.
             if !matches!(again, Err(Error::AlreadyMounted { .. })) || world.clock.now() > deadline {
                 return again;

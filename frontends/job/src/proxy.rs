@@ -45,10 +45,7 @@ pub(crate) async fn submit(
             MAX_UPLOAD_BYTES >> 20
         )));
     }
-    let request = match mapreduce::needs_current_proxy(&spec) {
-        true => Request::SubmitWithVersion9Options { spec: Box::new(spec), uploads: sizes },
-        false => Request::Submit { spec: Box::new(spec), uploads: sizes },
-    };
+    let request = Request::Submit { spec: Box::new(spec), uploads: sizes };
     let mut proxy = Connection::open(client, &request, &uploads, timeout)?;
     loop {
         match proxy.next().await? {

@@ -103,8 +103,7 @@ impl Session<'_> {
         }
         let client = self.origin.client()?;
         match request {
-            Request::Submit { mut spec, .. }
-            | Request::SubmitWithVersion9Options { mut spec, .. } => {
+            Request::Submit { mut spec, .. } => {
                 // The descriptor would keep the mount busy.
                 drop(root);
                 spec.user = User { umask: spec.user.umask & 0o777, ..user };

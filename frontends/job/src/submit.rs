@@ -195,10 +195,9 @@ pub(crate) async fn on_cluster(
     let mut workers = Vec::new();
     if let Some(count) = local_workers {
         let setup = (submission.programs.clone(), WorkerOptions::default().with_volume(volume));
-        workers =
-            mapreduce::start_local_workers_with(world, &job_cluster, (&scratch.0, count), setup)
-                .await
-                .or_fail(Kind::Failed, || "cannot start workers".into())?;
+        workers = mapreduce::start_local_workers(world, &job_cluster, (&scratch.0, count), setup)
+            .await
+            .or_fail(Kind::Failed, || "cannot start workers".into())?;
         addresses = workers.iter().map(|worker| worker.place().clone()).collect();
     }
     let mut job = std::pin::pin!(match discovers {

@@ -202,7 +202,7 @@ async fn serve(
     };
     let cluster = workers::job_cluster(fs.clone(), registry.clone(), peers.clone(), volume);
     let options = options(world, config).await?;
-    let worker = mapreduce::Worker::open_with(world, &cluster, settings, options)
+    let worker = mapreduce::Worker::open(world, &cluster, settings, options)
         .await
         .or_fail(Kind::Failed, cannot)?;
     world.spawn("damage", abort_after_crash(world.clone(), worker.clone()));

@@ -39,9 +39,6 @@ pub fn known_workers(client: &Client, registered: &[Registration]) -> Vec<KnownW
     let mut workers: BTreeMap<_, _> = listed.collect();
     for registration in registered {
         let Some((node, address)) = registration.worker() else { continue };
-        // A version 4 worker registers its listen address, which may be a wildcard.
-        let listed = workers.get(&node).filter(|_| address.is_wildcard());
-        let address = listed.map_or(address, |worker| worker.address.clone());
         let volume = registration.volume().to_owned();
         workers.insert(node, KnownWorker { node, address, is_registered: true, volume });
     }

@@ -49,7 +49,7 @@ impl Attachment {
         let (kernel_options, mut extra, daemon) = self.settings(options);
         extra.root = options.open_subdir(&fs).await?;
         extra.replace_dead = true;
-        let mount = mount::serve_with(world, fs, &self.mountpoint, &kernel_options, extra, daemon)
+        let mount = mount::serve(world, fs, &self.mountpoint, &kernel_options, extra, daemon)
             .await
             .or_fail(Kind::Failed, || format!("cannot mount on {}", self.mountpoint.display()))?;
         Ok(with_status(world, mount))
@@ -71,8 +71,7 @@ impl Attachment {
 
     /// The options for the kernel, and the description of this daemon.
     fn settings(&self, options: &MountOptions) -> (mount::Options, ExtraOptions, String) {
-        let (kernel_options, mut extra) = options.for_kernel(&self.source);
-        extra.source_omits_volume = Origin::of_source(&self.source).volume != self.origin.volume;
+        let (kernel_options, extra) = options.for_kernel(&self.source);
         let daemon = describe_daemon(
             options.synchronous,
             self.origin.clone(),

@@ -185,8 +185,7 @@ async fn report_crash(
             );
             return true;
         }
-        // The second is the answer of coordinators from an earlier release.
-        Err(lockservice::Error::Expired | lockservice::Error::Protocol(_)) => {}
+        Err(lockservice::Error::Expired) => {}
         // The session belongs to another node on this machine.
         Err(lockservice::Error::Denied(_)) => return true,
         Err(_) => return false,

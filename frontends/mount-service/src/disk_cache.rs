@@ -206,7 +206,7 @@ impl CachedDisk {
 }
 
 #[async_trait]
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
+#[deny(clippy::missing_trait_methods, reason = "the defaults suit only test doubles")]
 impl VirtualDisk for CachedDisk {
     async fn read(&self, at: Offset, length: u64) -> Result<Bytes, Error> {
         let Some(end) = at.0.checked_add(length) else { return self.source.read(at, length).await };

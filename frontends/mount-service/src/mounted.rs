@@ -95,10 +95,6 @@ impl Frontend for FuseFrontend {
         previous.map(|previous| previous.end(true))
     }
 
-    fn reports_losses(&self) -> bool {
-        true
-    }
-
     fn set_refusal(&self, reason: Option<&str>) {
         self.mount.set_refusal(reason);
     }

@@ -1,7 +1,7 @@
 //! Conversions between the types of `fuse` and `fs`. `*_in` converts from the kernel, and `*_out`
 //! to the kernel.
 
-use fs::{ByteRange, FileError, LockOutcome, LockOwner, LockRequest, Mode};
+use fs::{ByteRange, LockOutcome, LockOwner, LockRequest, Mode};
 use fuse::{Errno, FileLock, Ino, LockKind};
 
 pub(crate) fn ino_in(ino: Ino) -> fs::InodeNo {
@@ -12,11 +12,10 @@ pub(crate) fn ino_out(ino: fs::InodeNo) -> Ino {
     Ino(ino.0)
 }
 
-pub(crate) fn error_out(error: impl Into<FileError>) -> Errno {
-    let error = error.into();
+pub(crate) fn error_out(error: fs::Error) -> Errno {
     let number = error.errno();
     // The cause of `Closed`, an unmount or an earlier loss, is in the log already.
-    if number == Errno::IO.raw_os_error() && error != fs::Error::Closed.into() {
+    if number == Errno::IO.raw_os_error() && error != fs::Error::Closed {
         // The caller only sees EIO, so log the cause for the operator.
         tracing::warn!(%error, "file system operation failed with EIO");
     }

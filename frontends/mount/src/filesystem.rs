@@ -10,7 +10,7 @@ mod xattrs;
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use fs::{Changes, FileError, Fs, LockOwner};
+use fs::{Fs, LockOwner};
 use fuse::{
     Allocate, Attributes, Caller, CopyRange, DirEntry, Entry, FileLock, FileSystem, Found, Ino,
     Interrupted, NewNode, OpenFlags, Opened, Operation, Process, RenameFlags, Result,
@@ -70,13 +70,13 @@ impl MountedFs {
     }
 
     /// As [`Sessions::retry`], for a change. On a synchronous mount, also makes the change durable.
-    async fn change<T, E: Into<FileError>, F>(
+    async fn change<T, F>(
         &self,
         inodes: &[Ino],
         call: impl Fn(Arc<Fs>) -> F + Send + Sync,
     ) -> Result<T>
     where
-        F: Future<Output = std::result::Result<T, E>> + Send,
+        F: Future<Output = std::result::Result<T, fs::Error>> + Send,
         T: Send,
     {
         let (fs, result) = self.stale.check(self.sessions.retry_on(inodes, call).await)?;
@@ -85,14 +85,14 @@ impl MountedFs {
     }
 
     /// As [`Self::change`], for one that the kernel may have allowed by old attributes.
-    async fn guarded_change<T, E: Into<FileError>, F>(
+    async fn guarded_change<T, F>(
         &self,
         change: Change,
         inodes: &[Ino],
         call: impl Fn(Arc<Fs>) -> F + Send + Sync,
     ) -> Result<T>
     where
-        F: Future<Output = std::result::Result<T, E>> + Send,
+        F: Future<Output = std::result::Result<T, fs::Error>> + Send,
         T: Send,
     {
         let run = |_| self.sessions.retry_on(inodes, &call);
@@ -121,7 +121,7 @@ fn calling_process() -> Process {
     fuse::current_call().map_or(Process::UNKNOWN, |call| call.process)
 }
 
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
+#[deny(clippy::missing_trait_methods, reason = "the defaults suit only test doubles")]
 impl FileSystem for MountedFs {
     fn poll_cancelled<T>(&self, poll: impl FnOnce() -> T) -> T {
         Fs::poll_cancelled(poll)
@@ -193,11 +193,7 @@ impl FileSystem for MountedFs {
         }
     }
 
-    async fn getattr(&self, ino: Ino, handle: Option<u64>) -> Result<(Attributes, Duration)> {
-        self.get_attributes(ino, handle, Process::UNKNOWN).await
-    }
-
-    async fn getattr_by(
+    async fn getattr(
         &self,
         ino: Ino,
         handle: Option<u64>,
@@ -227,15 +223,6 @@ impl FileSystem for MountedFs {
     async fn setattr(
         &self,
         ino: Ino,
-        caller: Caller,
-        set: SetAttributes,
-    ) -> Result<(Attributes, Duration)> {
-        self.set_attributes(ino, caller.into(), set, set.size.is_some() && caller.uid != 0).await
-    }
-
-    async fn setattr_by(
-        &self,
-        ino: Ino,
         process: Process,
         set: SetAttributes,
         clear_set_id: bool,
@@ -258,7 +245,7 @@ impl FileSystem for MountedFs {
         let request = self.replies.name_request(parent, name);
         let (node, new) = (&node, &new);
         let make = |fs: Arc<Fs>| async move {
-            Changes(&fs).make(ino_in(parent), name, node.clone(), creator_in(new)).await
+            fs.make(ino_in(parent), name, node.clone(), creator_in(new)).await
         };
         self.change(&[parent], make).await.map(|entry| self.replies.created_entry(request, &entry))
     }
@@ -292,7 +279,7 @@ impl FileSystem for MountedFs {
         let request = self.replies.name_request(parent, name);
         let make = |fs: Arc<Fs>| async move {
             let node = fs::Node::symlink(Bytes::copy_from_slice(target));
-            Changes(&fs).make(ino_in(parent), name, node, caller_in(caller)).await
+            fs.make(ino_in(parent), name, node, caller_in(caller)).await
         };
         self.change(&[parent], make).await.map(|entry| self.replies.created_entry(request, &entry))
     }
@@ -359,17 +346,6 @@ impl FileSystem for MountedFs {
     }
 
     async fn write(
-        &self,
-        ino: Ino,
-        handle: u64,
-        offset: u64,
-        bytes: Bytes,
-        options: WriteOptions,
-    ) -> Result<u64> {
-        self.write_by(ino, handle, offset, bytes, options, Process::UNKNOWN).await
-    }
-
-    async fn write_by(
         &self,
         ino: Ino,
         handle: u64,
@@ -495,11 +471,7 @@ impl FileSystem for MountedFs {
         Ok(())
     }
 
-    async fn space(&self) -> Result<Space> {
-        self.space_at(ino_out(self.root)).await
-    }
-
-    async fn space_at(&self, ino: Ino) -> Result<Space> {
+    async fn space(&self, ino: Ino) -> Result<Space> {
         let stat =
             self.sessions.retry(&[], |fs| async move { fs.statfs_at(ino_in(ino)).await }).await;
         let stat = stat.map_err(error_out)?;
@@ -527,17 +499,6 @@ impl FileSystem for MountedFs {
         name: &[u8],
         value: &[u8],
         mode: XattrMode,
-        caller: Caller,
-    ) -> Result<()> {
-        self.set_xattr(ino, name, value, mode, caller.into()).await
-    }
-
-    async fn setxattr_by(
-        &self,
-        ino: Ino,
-        name: &[u8],
-        value: &[u8],
-        mode: XattrMode,
         process: Process,
     ) -> Result<()> {
         self.set_xattr(ino, name, value, mode, process).await
@@ -547,11 +508,7 @@ impl FileSystem for MountedFs {
         self.remove_xattr(ino, name).await
     }
 
-    async fn allocate(&self, ino: Ino, offset: u64, length: u64, mode: Allocate) -> Result<()> {
-        self.allocate_by(ino, offset, length, mode, Process::UNKNOWN).await
-    }
-
-    async fn allocate_by(
+    async fn allocate(
         &self,
         ino: Ino,
         offset: u64,

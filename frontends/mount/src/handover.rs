@@ -153,7 +153,7 @@ impl Drop for Pause<'_> {
     }
 }
 
-/// Like [`serve_with`](crate::serve_with), for the mount on `path` that another daemon has paused. `fs`
+/// Like [`crate::serve`], for the mount on `path` that another daemon has paused. `fs`
 /// must already have that daemon's references. Nothing reaches the kernel before [`Mount::activate`].
 ///
 /// # Errors

@@ -36,7 +36,7 @@ pub use error::Error;
 pub use fs::control;
 pub use fuse::{Ended, ExtraOptions, Ino, Options, Restriction, abort, mounted, mounts, unmount};
 pub use kernel_cache::lifetimes::Suspension;
-pub use lifecycle::{Mount, Stats, serve, serve_with};
+pub use lifecycle::{Mount, Stats, serve};
 pub use memory::dedicate_process;
 pub use monitoring::Monitor;
 pub use status::{LossKind, Losses, LostFile, State, Status};

@@ -53,29 +53,16 @@ pub struct Mount {
     mounted_read_only: bool,
 }
 
-/// Mounts `fs` on `path`. The file system must have been started.
-///
-/// # Errors
-/// If mounting fails. Nothing is mounted then, and `fs` remains usable.
-pub async fn serve(
-    world: &World,
-    fs: Arc<Fs>,
-    path: &Path,
-    options: &Options,
-) -> Result<Mount, Error> {
-    serve_with(world, fs, path, options, ExtraOptions::default(), String::new()).await
-}
-
-/// As [`serve`], with further options. Tools can read `description` from the attribute
-/// [`control::DAEMON`](crate::control::DAEMON). The mount is always `noatime`.
+/// Mounts `fs` on `path`, always with `noatime`. The file system must have been started. Tools can read
+/// `description` from the attribute [`control::DAEMON`](crate::control::DAEMON).
 ///
 /// On a `fuseblk` mount, another process's `umount` returns only after the caller has reacted to
 /// [`Mount::ended`] with [`Mount::unmount`].
 ///
 /// # Errors
-/// As for [`serve`].
+/// If mounting fails. Nothing is mounted then, and `fs` remains usable.
 #[world::compile_once]
-pub async fn serve_with(
+pub async fn serve(
     world: &World,
     fs: Arc<Fs>,
     path: &Path,
@@ -87,7 +74,7 @@ pub async fn serve_with(
     extra.no_atime = true;
     let mounted = new_mounted_fs(world, &fs, options, extra, description);
     mounted.reference_root().await?;
-    let session = fuse::serve_with(world, mounted.clone(), path, options, extra).await?;
+    let session = fuse::serve(world, mounted.clone(), path, options, extra).await?;
     Ok(Mount::attach(session, mounted, options))
 }
 
@@ -143,7 +130,6 @@ pub(crate) fn new_mounted_fs(
         stale: stale.clone(),
         description: description.into(),
         describe_status: OnceLock::new(),
-        source_omits_volume: extra.source_omits_volume,
         root,
     };
     let mounted = Arc::new(MountedFs {
@@ -389,11 +375,7 @@ impl Mount {
     /// Statistics of the kernel interface.
     #[must_use]
     pub fn stats(&self) -> Stats {
-        Stats {
-            waited: self.session.waited(),
-            epochs: 0,
-            known: self.invalidator.lookups.count() as u64,
-        }
+        Stats { waited: self.session.waited(), known: self.invalidator.lookups.count() as u64 }
     }
 
     /// Makes all that the kernel caches end with the lease, for as long as the result exists. Call this
@@ -441,8 +423,6 @@ impl Mount {
 pub struct Stats {
     /// Operations that had to wait for a lock or the disk.
     pub waited: u64,
-    /// Always zero: names are invalidated one by one.
-    pub epochs: u64,
     /// Inodes that the kernel references.
     pub known: u64,
 }

@@ -12,7 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use fs::{FileError, FileId, Fs, expecting};
+use fs::{FileId, Fs, expecting};
 use fuse::{Errno, Ino, Result};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
@@ -31,7 +31,7 @@ use crate::{
 pub(crate) type FsResult<T> = std::result::Result<T, fs::Error>;
 
 /// The result of a call that a quota may refuse.
-pub(crate) type FileResult<T> = std::result::Result<T, FileError>;
+pub(crate) type FileResult<T> = std::result::Result<T, fs::Error>;
 
 /// How often a call that waits for the next session checks whether it should give up.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -101,26 +101,26 @@ impl Sessions {
     /// Runs `call` on the current file system, after the held writes to `inodes`. If that loses its
     /// session, waits for the next one, and runs `call` again. It fails if one of `inodes` is no
     /// longer the file that the kernel knows. A change fails if its caller has lost an advisory lock.
-    pub(crate) async fn retry<T, E: Into<FileError>, F>(
+    pub(crate) async fn retry<T, F>(
         &self,
         inodes: &[Ino],
         call: impl Fn(Arc<Fs>) -> F + Send + Sync,
     ) -> FileResult<T>
     where
-        F: Future<Output = std::result::Result<T, E>> + Send,
+        F: Future<Output = std::result::Result<T, fs::Error>> + Send,
         T: Send,
     {
         self.retry_on(inodes, call).await.map(|(_, result)| result)
     }
 
     /// As [`Self::retry`]. Also returns the file system on which the call succeeded.
-    pub(crate) async fn retry_on<T, E: Into<FileError>, F>(
+    pub(crate) async fn retry_on<T, F>(
         &self,
         inodes: &[Ino],
         call: impl Fn(Arc<Fs>) -> F + Send + Sync,
     ) -> FileResult<(Arc<Fs>, T)>
     where
-        F: Future<Output = std::result::Result<T, E>> + Send,
+        F: Future<Output = std::result::Result<T, fs::Error>> + Send,
         T: Send,
     {
         assert!(inodes.len() <= 2, "no request names more inodes");
@@ -136,13 +136,9 @@ impl Sessions {
             if lost_locks::is_serving_change() {
                 self.check_caller().await?;
             }
-            let error = match expecting(&fs, known, pin!(call(Arc::clone(&fs))))
-                .await
-                .map_err(Into::into)
-            {
+            let error = match expecting(&fs, known, pin!(call(Arc::clone(&fs)))).await {
                 Ok(result) => return Ok((fs, result)),
-                Err(FileError::Fs(error)) => error,
-                Err(refusal) => return Err(refusal),
+                Err(error) => error,
             };
             // Boxed, to keep the future of the common case small.
             fs = Box::pin(self.next_session(fs, error, inodes)).await?;

@@ -21,8 +21,6 @@ pub(crate) struct ToolRequests {
     pub(crate) description: Bytes,
     /// Makes the value of [`control::STATE`].
     pub(crate) describe_status: OnceLock<Box<dyn Fn(&crate::Status) -> String + Send + Sync>>,
-    /// See [`fuse::ExtraOptions::source_omits_volume`].
-    pub(crate) source_omits_volume: bool,
     /// The directory of the volume that is mounted.
     pub(crate) root: fs::InodeNo,
 }
@@ -32,7 +30,6 @@ impl ToolRequests {
         if self.sessions.fs().is_snapshot() {
             return Err(Errno::ROFS);
         }
-        // Callers take `EIO` for the answer of an earlier release, which has no `subdir`.
         match fs::path::of_directory(&self.sessions.fs(), directory).await {
             Ok(path) => Ok(path.into()),
             Err(fs::Error::NotDirectory) => Err(Errno::NOTDIR),
@@ -59,14 +56,6 @@ impl ToolRequests {
         }
         if name == control::PATH.as_bytes() {
             return self.path_of(ino_in(ino)).await;
-        }
-        if name == control::SUBDIR.as_bytes() {
-            if self.source_omits_volume {
-                return Err(Errno::XDEV);
-            }
-            return Some(self.path_of(self.root).await?)
-                .filter(|path| path != "/")
-                .ok_or(Errno::NODATA);
         }
         if name == control::STATE.as_bytes() {
             let describe = self.describe_status.get().ok_or(Errno::NODATA)?;

@@ -79,8 +79,15 @@ impl Volume {
             let fs = Fs::new(self.world.clone(), disk.clone(), clerk.clone() as _, config);
             clerk.attach(fs.clone() as _, Some(Recovery::new(self.world.clone(), disk)));
             fs.start().await.unwrap();
-            let mount =
-                mount::serve(&self.world, fs.clone(), dir.path(), &Options::default()).await;
+            let mount = mount::serve(
+                &self.world,
+                fs.clone(),
+                dir.path(),
+                &Options::default(),
+                fuse::ExtraOptions::default(),
+                String::new(),
+            )
+            .await;
             (fs, clerk, mount)
         });
         match mount {

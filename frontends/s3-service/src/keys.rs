@@ -12,11 +12,9 @@ use client::{
 use nodes::{AccessKey, Catalog, EnrollmentClient};
 use runtime::session;
 use s3::{Credential, Identity, KeyError, KeySource, Keys};
-use wire::{ClusterId, Version, rights::OPERATORS};
+use wire::{ClusterId, rights::OPERATORS};
 use world::{Address, World};
 
-/// The first version whose coordinators hide the keys from other nodes.
-const VERSION: Version = Version(6);
 /// The timeout of a gateway's request for the keys, at one coordinator.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -26,10 +24,8 @@ const UMASK: u32 = 0o022;
 /// The keys of one volume, for an admin.
 pub struct KeyStore {
     world: World,
-    client: Client,
     catalog: Catalog,
     volume: VolumeRef,
-    timeout: Duration,
 }
 
 /// Everyone is an admin of a plain cluster.
@@ -48,7 +44,7 @@ impl KeyStore {
         let volume =
             session::tool_connector(world, client, "s3 key", timeout).await?.volume().clone();
         volume.require_file_system()?;
-        Ok(Self { world: world.clone(), client: client.clone(), catalog, volume, timeout })
+        Ok(Self { world: world.clone(), catalog, volume })
     }
 
     /// The name of the volume.
@@ -63,11 +59,6 @@ impl KeyStore {
 
     /// Stores a key. Gateways accept it from then on.
     pub async fn add(&self, key: &AccessKey) -> Outcome {
-        if self.client.tls.is_some() {
-            let (world, timeout) = (&self.world, self.timeout);
-            let current = client::current_client(world, &self.client, timeout).await?;
-            client::wait_for_version(world, &current, VERSION, "hide access keys", timeout).await?;
-        }
         Ok(self.catalog.add_access_key(self.volume(), key).await?)
     }
 

@@ -238,11 +238,6 @@ impl Frontend for Session {
         self.connection.lock().replace(next)
     }
 
-    /// Only the requests in flight lose anything, and they fail.
-    fn reports_losses(&self) -> bool {
-        true
-    }
-
     fn set_refusal(&self, reason: Option<&str>) {
         self.state.set_refusal(reason);
     }

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use fs::{FileError, is_outage};
+use fs::is_outage;
 use http::StatusCode;
 use s3s::S3Error;
 pub(crate) use s3s::S3ErrorCode as Code;
@@ -54,27 +54,21 @@ pub(crate) async fn retry<T, F: Future<Output = Result<T>>>(attempt: impl Fn() -
 
 impl From<fs::Error> for Error {
     fn from(error: fs::Error) -> Self {
-        // Operations look up each name before they use it.
         match error {
-            fs::Error::NotFound | fs::Error::Stale | fs::Error::Exists => Self::Raced,
-            error => Self::Fs(error),
-        }
-    }
-}
-
-impl From<FileError> for Error {
-    fn from(error: FileError) -> Self {
-        match error {
-            FileError::Fs(error) => error.into(),
-            FileError::CrossesQuota => Self::Raced,
-            FileError::QuotaExceeded => Self::Reply(custom(
+            // Operations look up each name before they use it.
+            fs::Error::NotFound
+            | fs::Error::Stale
+            | fs::Error::Exists
+            | fs::Error::CrossesQuota => Self::Raced,
+            fs::Error::QuotaExceeded => Self::Reply(custom(
                 "QuotaExceeded",
                 StatusCode::FORBIDDEN,
                 "The directory's quota is exceeded. Delete files, or raise the quota.",
             )),
-            FileError::Denied | FileError::NotOwner | FileError::Loop => {
+            fs::Error::Denied | fs::Error::NotOwner | fs::Error::Loop => {
                 reply(Code::AccessDenied, "The file permissions deny this to the key's user.")
             }
+            error => Self::Fs(error),
         }
     }
 }
@@ -94,7 +88,7 @@ impl From<Error> for S3Error {
 
 fn from_fs(error: &fs::Error) -> S3Error {
     use fs::Error as Fs;
-    match std::io::Error::from_raw_os_error(FileError::Fs(error.clone()).errno()).kind() {
+    match std::io::Error::from_raw_os_error(error.errno()).kind() {
         std::io::ErrorKind::StorageFull => {
             let message = "The volume is full. Delete files, or add disks.";
             return custom("InsufficientStorage", StatusCode::INSUFFICIENT_STORAGE, message);

@@ -3,9 +3,7 @@
 
 use std::{iter::successors, ops::Deref, sync::Arc};
 
-use fs::{
-    Attributes, Caller, EntryChange, FileError, FileId, Fs, Handle, InodeNo, permissions::User,
-};
+use fs::{Attributes, Caller, EntryChange, FileId, Fs, Handle, InodeNo, permissions::User};
 
 use crate::error::{Error, Result};
 
@@ -91,8 +89,8 @@ impl Node {
     }
 
     /// Fails unless `user` may remove or replace the node's name.
-    pub(crate) async fn require_removal(&self, user: &User) -> Result<(), FileError> {
-        self.parent.as_ref().ok_or(FileError::Denied)?.handle.require_removal(user, self).await
+    pub(crate) async fn require_removal(&self, user: &User) -> Result<(), fs::Error> {
+        self.parent.as_ref().ok_or(fs::Error::Denied)?.handle.require_removal(user, self).await
     }
 
     /// The names in this directory for which `is_wanted` holds, in order.
@@ -114,7 +112,7 @@ impl Node {
         accepts: impl Fn(Option<&Attributes>) -> bool + Send + Sync,
     ) -> Result<()> {
         let entry = (self.ino(), name.as_bytes());
-        raced_unless(self.changes().change_entry_if(top.ino(), entry, change, accepts).await?)
+        raced_unless(self.fs().change_entry_if(top.ino(), entry, change, accepts).await?)
     }
 
     /// Creates and opens a subdirectory. Fails with [`Error::Raced`] if the name exists.
@@ -136,7 +134,7 @@ impl Node {
         top: &Self,
         accepts: impl Fn(&Attributes) -> bool + Send + Sync,
     ) -> Result<()> {
-        let parent = self.parent.as_ref().ok_or(FileError::Denied)?;
+        let parent = self.parent.as_ref().ok_or(fs::Error::Denied)?;
         parent.change(top, &self.name, EntryChange::Remove, |now| now.is_some_and(&accepts)).await
     }
 

@@ -46,7 +46,7 @@ impl NewFile {
     pub(crate) async fn check_space(&self, bytes: u64) -> Result<()> {
         if bytes > 0 {
             let check = Allocate::Reserve { keep_size: true };
-            self.node.changes().allocate_as(self.node.ino(), 0, bytes, check, true, &[]).await?;
+            self.node.fs().allocate_as(self.node.ino(), 0, bytes, check, true, &[]).await?;
         }
         Ok(())
     }
@@ -61,8 +61,8 @@ impl NewFile {
         while let Some(chunk) = next {
             let length = chunk.len() as u64;
             let hashing = hash(&self.world, take(digests), chunk.clone());
-            let changes = self.node.changes();
-            let writing = changes.write(self.node.ino(), self.size, chunk);
+            let fs = self.node.fs();
+            let writing = fs.write(self.node.ino(), self.size, chunk);
             let (hashed, written, received) = join3(hashing, writing, source.next_chunk()).await;
             *digests = hashed;
             written?;

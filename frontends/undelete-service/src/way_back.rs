@@ -41,13 +41,10 @@ fn request(target: &Subject, timeout: Duration) -> Result<UndoReply, String> {
     let ask = move || {
         let mut value = vec![0; 4096];
         let length = rustix::fs::getxattr(&mountpoint, UndoReply::ATTRIBUTE, &mut value[..])?;
-        Ok(UndoReply::decode(&value[..length]))
+        Ok::<_, Errno>(UndoReply::decode(&value[..length]))
     };
     match control::with_timeout(timeout, ask).map_err(|error| error.to_string())? {
         Ok(reply) => reply.ok_or_else(|| "the reply is malformed".to_owned()),
-        Err(Errno::NODATA) => {
-            Err("the mount's daemon is from an earlier release; run `plumeria reload`".to_owned())
-        }
         Err(error) => Err(error.to_string()),
     }
 }

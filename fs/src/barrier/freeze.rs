@@ -9,7 +9,6 @@ use world::World;
 use crate::{
     clients,
     error::{Error, Refusal},
-    features::check_no_version_4,
     layout::{
         features::{Features, LOCK_IN_USE},
         geometry::{LOCK_BARRIER, LOCK_BEFORE_BARRIER, LOCK_SCHEDULE},
@@ -24,16 +23,15 @@ pub struct Freeze<'a> {
 }
 
 impl<'a> Freeze<'a> {
-    /// Checks that all clients can be stopped. Stops none yet.
+    /// Takes the locks of a client, which keep a revert or a repair away. Stops no client yet.
     ///
     /// # Errors
-    /// [`Error::Format`], which names the clients, while one of version 4 is connected.
+    /// If the lock service fails.
     #[world::compile_once]
     pub async fn prepare(world: &'a World, locks: &'a dyn Locks) -> Result<Self, Error> {
         for span in Features::client_locks(false) {
             drop(locks.acquire(span, span, Mode::Shared).await?);
         }
-        check_no_version_4(world, locks).await?;
         Ok(Self { world, locks, pins: Vec::new() })
     }
 
@@ -77,7 +75,7 @@ impl<'a> Freeze<'a> {
     /// new clients out.
     ///
     /// # Errors
-    /// [`Error::Format`], which names the clients, while a mount or another command uses the volume.
+    /// [`Error::Refused`], which names the clients, while a mount or another command uses the volume.
     pub async fn evict_clients(&mut self) -> Result<(), Error> {
         let users = clients::users(self.world, self.locks, |row| row.client.kind != Kind::Worker);
         let describe =
@@ -88,15 +86,14 @@ impl<'a> Freeze<'a> {
         }
         self.acquire(LOCK_IN_USE).await?;
         self.stop_writers().await?;
-        self.check().await
+        self.check()
     }
 
     /// Checks that no client has written since [`Self::stop_writers`].
     ///
     /// # Errors
-    /// [`Error::Expired`] if this session has lost its lease, or as for [`Self::prepare`].
-    pub async fn check(&self) -> Result<(), Error> {
-        check_no_version_4(self.world, self.locks).await?;
+    /// [`Error::Expired`] if this session has lost its lease.
+    pub fn check(&self) -> Result<(), Error> {
         self.locks.held(LOCK_BARRIER, Mode::Exclusive).map(drop).ok_or(Error::Expired)
     }
 

@@ -44,7 +44,7 @@ pub(crate) async fn read_ledger_pages(
 
 /// Locks one of `count` slots in a few round trips. Returns `None` if most slots are in use.
 ///
-/// All slots are tried only if adding more is impossible, or would lock out version 4.
+/// All slots are tried only if adding more is impossible.
 pub(crate) async fn try_lock(
     world: &World,
     locks: &dyn Locks,

@@ -1,9 +1,8 @@
 //! Creates, renames and removes the entries of directories.
 
-use super::{FileError, FilePath, Handle, Place, View};
+use super::{FilePath, Handle, Place, View};
 use crate::{
     Error, Node, RenameMode,
-    ops::Changes,
     permissions::{SEARCH, WRITE},
 };
 
@@ -11,25 +10,18 @@ use crate::{
 impl View<'_> {
     /// Creates `node` under a name that does not exist.
     #[world::compile_once]
-    pub async fn make(&self, parent: &Handle, name: &[u8], node: Node) -> Result<(), FileError> {
+    pub async fn make(&self, parent: &Handle, name: &[u8], node: Node) -> Result<(), Error> {
         parent.require(self.user, WRITE | SEARCH).await?;
-        let entry = Changes(self.fs).make(parent.ino(), name, node, self.caller).await?;
+        let entry = self.fs.make(parent.ino(), name, node, self.caller).await?;
         self.fs.forget(entry.attributes.ino, 1);
         Ok(())
     }
 
     /// Creates and opens a regular file under a name that does not exist.
     #[world::compile_once]
-    pub async fn create(
-        &self,
-        parent: &Handle,
-        name: &[u8],
-        mode: u32,
-    ) -> Result<Handle, FileError> {
+    pub async fn create(&self, parent: &Handle, name: &[u8], mode: u32) -> Result<Handle, Error> {
         parent.require(self.user, WRITE | SEARCH).await?;
-        Ok(parent.adopt(
-            Changes(self.fs).create(parent.ino(), name, mode, self.caller).await?.attributes,
-        ))
+        Ok(parent.adopt(self.fs.create(parent.ino(), name, mode, self.caller).await?.attributes))
     }
 
     /// Opens the directory `name`, and creates it first if it is missing.
@@ -39,12 +31,12 @@ impl View<'_> {
         parent: &Handle,
         name: &[u8],
         mode: u32,
-    ) -> Result<Handle, FileError> {
+    ) -> Result<Handle, Error> {
         let mut found = self.child(parent, name).await?;
         if found.is_none() {
             match self.make(parent, name, Node::directory(mode)).await {
                 // Another client may have created it first.
-                Ok(()) | Err(FileError::Fs(Error::Exists)) => found = parent.child(name).await?,
+                Ok(()) | Err(Error::Exists) => found = parent.child(name).await?,
                 Err(error) => return Err(error),
             }
         }
@@ -53,7 +45,7 @@ impl View<'_> {
     }
 
     /// As [`Self::make_directory`], for each component of `path`.
-    pub async fn make_directories(self, path: &FilePath, mode: u32) -> Result<Handle, FileError> {
+    pub async fn make_directories(self, path: &FilePath, mode: u32) -> Result<Handle, Error> {
         let mut directory = Handle::root(self.fs).await?;
         for name in &path.names {
             directory = self.make_directory(&directory, name, mode).await?;
@@ -63,7 +55,7 @@ impl View<'_> {
 
     /// Renames an entry atomically, and replaces what `to` names.
     #[world::compile_once]
-    pub async fn rename(&self, from: Place, to: Place) -> Result<(), FileError> {
+    pub async fn rename(&self, from: Place, to: Place) -> Result<(), Error> {
         let moved = from.found.ok_or(Error::NotFound)?;
         let Place { parent, name, mut found } = to;
         loop {
@@ -83,9 +75,9 @@ impl View<'_> {
                 moved.require(self.user, WRITE).await?;
             }
             let (source, target) = ((from.parent.ino(), &*from.name), (parent.ino(), &*name));
-            match Changes(self.fs).rename_inodes(source, target, mode).await {
+            match self.fs.rename_inodes(source, target, mode).await {
                 // Another client has created the name, so its replacement needs a check.
-                Err(FileError::Fs(Error::Exists)) if mode == RenameMode::NoReplace => {
+                Err(Error::Exists) if mode == RenameMode::NoReplace => {
                     found = parent.child(&name).await?;
                 }
                 renamed => return renamed.map(drop),
@@ -94,7 +86,7 @@ impl View<'_> {
     }
 
     /// Removes an empty directory if `is_directory` is set, and otherwise a name of any other kind.
-    pub async fn remove(self, place: Place, is_directory: bool) -> Result<(), FileError> {
+    pub async fn remove(self, place: Place, is_directory: bool) -> Result<(), Error> {
         let found = place.found.ok_or(Error::NotFound)?;
         self.remove_entry(&place.parent, &place.name, found, is_directory).await
     }
@@ -106,7 +98,7 @@ impl View<'_> {
         name: &[u8],
         entry: Handle,
         is_directory: bool,
-    ) -> Result<(), FileError> {
+    ) -> Result<(), Error> {
         parent.require_removal(self.user, &entry).await?;
         check_kind(&entry, is_directory)?;
         // A file that is not open can be freed at once.

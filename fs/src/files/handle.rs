@@ -4,10 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::FileError;
 use crate::{
     Attributes, Caller, DirEntry, Error, Fs, InodeNo, Kind, Lookup, XattrMode,
-    ops::Changes,
     permissions::{SEARCH, User, WRITE},
 };
 
@@ -69,16 +67,16 @@ impl Handle {
         std::mem::replace(&mut self.attributes.ino, InodeNo::ROOT)
     }
 
+    /// The file system that has the inode.
+    #[must_use]
+    pub fn fs(&self) -> &Fs {
+        &self.fs
+    }
+
     /// The inode's number.
     #[must_use]
     pub const fn ino(&self) -> InodeNo {
         self.attributes.ino
-    }
-
-    /// The changes of its file system that a quota may refuse.
-    #[must_use]
-    pub fn changes(&self) -> Changes<'_> {
-        Changes(&self.fs)
     }
 
     /// Whether this is a regular file.
@@ -116,15 +114,14 @@ impl Handle {
 
     /// Creates a file without a name, which inherits the quota, the group and the default ACL of
     /// this directory.
-    pub async fn create_unnamed(&self, mode: u32, caller: Caller) -> Result<Self, FileError> {
-        Ok(self.adopt(self.changes().create_unnamed(self.ino(), mode, caller).await?.attributes))
+    pub async fn create_unnamed(&self, mode: u32, caller: Caller) -> Result<Self, Error> {
+        Ok(self.adopt(self.fs.create_unnamed(self.ino(), mode, caller).await?.attributes))
     }
 
     /// As [`Self::create_unnamed`], but the file counts against no quota until
-    /// [`Changes::link_on_credit_if`] names it.
-    pub async fn create_on_credit(&self, mode: u32, caller: Caller) -> Result<Self, FileError> {
-        Ok(self
-            .adopt(self.changes().create_orphan(self.ino(), mode, caller, false).await?.attributes))
+    /// [`Fs::link_on_credit_if`] names it.
+    pub async fn create_on_credit(&self, mode: u32, caller: Caller) -> Result<Self, Error> {
+        Ok(self.adopt(self.fs.create_orphan(self.ino(), mode, caller, false).await?.attributes))
     }
 
     /// The entries from `cookie` on, without `.` and `..`. The result is empty only at the end.
@@ -193,16 +190,16 @@ impl Handle {
 
     /// Fails unless `user` has all permission bits in `wanted`.
     #[world::compile_once]
-    pub async fn require(&self, user: &User, wanted: u32) -> Result<(), FileError> {
-        if self.allows(user, wanted).await? { Ok(()) } else { Err(FileError::Denied) }
+    pub async fn require(&self, user: &User, wanted: u32) -> Result<(), Error> {
+        if self.allows(user, wanted).await? { Ok(()) } else { Err(Error::Denied) }
     }
 
     /// Fails unless `user` may remove or replace the name of `entry` in this directory.
     #[world::compile_once]
-    pub async fn require_removal(&self, user: &User, entry: &Self) -> Result<(), FileError> {
+    pub async fn require_removal(&self, user: &User, entry: &Self) -> Result<(), Error> {
         self.require(user, WRITE | SEARCH).await?;
         let passes = user.uid == 0
             || user.passes_sticky_bit(&self.current_attributes().await?, &entry.attributes);
-        if passes { Ok(()) } else { Err(FileError::NotOwner) }
+        if passes { Ok(()) } else { Err(Error::NotOwner) }
     }
 }

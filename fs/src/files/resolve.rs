@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{FileError, Handle, View};
+use super::{Handle, View};
 use crate::{Error, Kind, permissions::SEARCH};
 
 /// The most symbolic links in one path, as in Linux.
@@ -96,7 +96,7 @@ impl View<'_> {
     /// # Errors
     /// As the kernel's lookup of a path.
     #[world::compile_once]
-    pub async fn resolve(&self, path: &FilePath, links: Links) -> Result<Target, FileError> {
+    pub async fn resolve(&self, path: &FilePath, links: Links) -> Result<Target, Error> {
         let mut pending: Vec<Bytes> = path.names.iter().rev().cloned().collect();
         let mut directory = Handle::root(self.fs).await?;
         let (mut ancestors, mut followed) = (Vec::new(), 0);
@@ -114,7 +114,7 @@ impl View<'_> {
                 Some(link) if link.attributes.kind == Kind::Symlink && follows => {
                     followed += 1;
                     if followed > MAX_LINKS {
-                        return Err(FileError::Loop);
+                        return Err(Error::Loop);
                     }
                     let target = self.fs.readlink(link.ino()).await?;
                     if target.starts_with(b"/") {
@@ -140,7 +140,7 @@ impl View<'_> {
     ///
     /// # Errors
     /// As [`Self::resolve`], or if the inode does not exist.
-    pub async fn find(self, path: &FilePath, links: Links) -> Result<Handle, FileError> {
+    pub async fn find(self, path: &FilePath, links: Links) -> Result<Handle, Error> {
         match self.resolve(path, links).await? {
             Target::Place(place) => Ok(place.found.ok_or(Error::NotFound)?),
             Target::Directory(directory) => Ok(directory),
@@ -151,7 +151,7 @@ impl View<'_> {
     ///
     /// # Errors
     /// As [`Self::resolve`]; [`Error::Invalid`] if the path ends in no name.
-    pub async fn place(self, path: &FilePath) -> Result<Place, FileError> {
+    pub async fn place(self, path: &FilePath) -> Result<Place, Error> {
         Ok(self.resolve(path, Links::Never).await?.into_place().ok_or(Error::Invalid)?)
     }
 }

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 
-use super::{FileError, Handle, View};
+use super::{Handle, View};
 use crate::{DirEntry, Error, InodeFlags, permissions::READ};
 
 /// The options of [`View::remove_tree`].
@@ -48,7 +48,7 @@ impl View<'_> {
         parent: &Handle,
         name: &[u8],
         options: Removal<'_>,
-    ) -> Result<bool, FileError> {
+    ) -> Result<bool, Error> {
         let Some(top) = self.child(parent, name).await? else { return Ok(false) };
         // The users decide the depth of the tree, so the traversal does not recurse.
         let top = self.enter_or_remove(parent, Bytes::copy_from_slice(name), top, options).await?;
@@ -79,7 +79,7 @@ impl View<'_> {
         name: Bytes,
         entry: Handle,
         options: Removal<'_>,
-    ) -> Result<Option<Level>, FileError> {
+    ) -> Result<Option<Level>, Error> {
         if !entry.is_directory() || entry.is_empty().await? {
             return self.remove_last(parent, &name, entry, options).await.map(|()| None);
         }
@@ -97,7 +97,7 @@ impl View<'_> {
         name: &[u8],
         entry: Handle,
         options: Removal<'_>,
-    ) -> Result<(), FileError> {
+    ) -> Result<(), Error> {
         let is_directory = entry.is_directory();
         let mut result = self.remove_entry(parent, name, entry, is_directory).await;
         if options.clears_flags

@@ -1,6 +1,6 @@
 //! A volume as one user sees it.
 
-use super::{FileError, Handle};
+use super::Handle;
 use crate::{
     Caller, DirEntry, Error, Fs,
     permissions::{READ, SEARCH, User},
@@ -34,7 +34,7 @@ impl<'a> View<'a> {
     ///
     /// # Errors
     /// Unless the user may search the directory.
-    pub async fn child(self, directory: &Handle, name: &[u8]) -> Result<Option<Handle>, FileError> {
+    pub async fn child(self, directory: &Handle, name: &[u8]) -> Result<Option<Handle>, Error> {
         directory.require(self.user, SEARCH).await?;
         Ok(directory.child(name).await?)
     }
@@ -43,7 +43,7 @@ impl<'a> View<'a> {
     ///
     /// # Errors
     /// Unless it is a directory that the user may read.
-    pub async fn list(self, directory: &Handle) -> Result<Vec<DirEntry>, FileError> {
+    pub async fn list(self, directory: &Handle) -> Result<Vec<DirEntry>, Error> {
         if !directory.is_directory() {
             return Err(Error::NotDirectory.into());
         }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{FileError, Handle, View};
+use super::{Handle, View};
 use crate::{
     Error, XattrMode,
     ops::xattr::is_supported_xattr,
@@ -19,14 +19,14 @@ impl View<'_> {
     }
 
     /// The names of the attributes that the user may know of.
-    pub async fn xattr_names(self, file: &Handle) -> Result<Vec<Vec<u8>>, FileError> {
+    pub async fn xattr_names(self, file: &Handle) -> Result<Vec<Vec<u8>>, Error> {
         let mut names = self.fs.listxattr(file.ino()).await?;
         names.retain(|name| !self.is_hidden(name));
         Ok(names)
     }
 
     /// The value of an attribute, if the file has it.
-    pub async fn xattr(self, file: &Handle, name: &[u8]) -> Result<Option<Bytes>, FileError> {
+    pub async fn xattr(self, file: &Handle, name: &[u8]) -> Result<Option<Bytes>, Error> {
         let value = file.xattr(name).await?;
         if name.starts_with(USER) || value.is_some() && !is_supported_xattr(name) {
             file.require(self.user, READ).await?;
@@ -41,7 +41,7 @@ impl View<'_> {
         file: &Handle,
         name: &[u8],
         value: Option<&[u8]>,
-    ) -> Result<(), FileError> {
+    ) -> Result<(), Error> {
         let (user, own) = (self.user, file.current_attributes().await?);
         let is_supported = is_supported_xattr(name);
         if !is_supported && (value.is_some() || file.xattr(name).await?.is_none()) {
@@ -51,7 +51,7 @@ impl View<'_> {
         if name.starts_with(USER) {
             file.require(user, WRITE).await?;
         } else if user.uid != 0 && (!is_for_owner || user.uid != own.uid) {
-            return Err(FileError::NotOwner);
+            return Err(Error::NotOwner);
         }
         let clears_setgid = user.uid != 0 && !user.is_member(own.gid);
         let changed: Result<(), Error> = match value {

@@ -28,7 +28,7 @@ impl CurrentDisk {
 }
 
 #[async_trait]
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
+#[deny(clippy::missing_trait_methods, reason = "the defaults suit only test doubles")]
 impl VirtualDisk for CurrentDisk {
     async fn read(&self, at: Offset, length: u64) -> Result<Bytes, Error> {
         self.current().read(at, length).await

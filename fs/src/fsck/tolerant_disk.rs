@@ -38,7 +38,7 @@ impl TolerantDisk {
 }
 
 #[async_trait]
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
+#[deny(clippy::missing_trait_methods, reason = "the defaults suit only test doubles")]
 impl VirtualDisk for TolerantDisk {
     async fn read(&self, at: Offset, length: u64) -> Result<Bytes, Error> {
         match self.disk.read(at, length).await {

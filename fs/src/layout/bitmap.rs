@@ -111,7 +111,7 @@ impl Bitmap {
 
     /// Finds a clear bit in `low..high`. The search starts at `hint` and wraps around to `low`.
     #[must_use]
-    pub fn find_free(&self, low: u32, high: u32, hint: u32) -> Option<u32> {
+    pub(crate) fn find_free(&self, low: u32, high: u32, hint: u32) -> Option<u32> {
         let high = high.min(BITMAP_BITS);
         let hint = hint.clamp(low, high);
         self.first_free(hint, high).or_else(|| self.first_free(low, hint))

@@ -160,7 +160,7 @@ impl DirPage {
 
     /// Whether the page was split, so that its entries are one level down.
     #[must_use]
-    pub fn is_split(&self) -> bool {
+    pub(crate) fn is_split(&self) -> bool {
         self.page[STATE] == 1
     }
 

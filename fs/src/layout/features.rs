@@ -15,7 +15,7 @@ const READ_ONLY_LOCKS: u32 = 64;
 const INCOMPATIBLE_LOCKS: u32 = READ_ONLY_LOCKS + u64::BITS;
 /// The lock of the last read-only bit, which no release knows. Every writer holds it shared.
 pub(crate) const LOCK_EVERY_WRITER: Name = Name::new(LOCK_VOLUME, 0, INCOMPATIBLE_LOCKS - 1);
-/// Held shared by every client that knows feature bits. Version 4 clients never hold this lock.
+/// Held shared by every client.
 pub const LOCK_KNOWS_FEATURES: Name = Name::new(LOCK_VOLUME, 0, INCOMPATIBLE_LOCKS + u64::BITS);
 /// Held shared by the same clients. A revert or a repair revokes it, which makes them drop all
 /// cached state.
@@ -43,10 +43,10 @@ impl Features {
     /// Inodes may be charged to directory quotas, whose usage a writer must keep up to date.
     pub const QUOTAS: Self = Self { read_only: 2, ..Self::NONE };
     /// The volume may have more than [`JOURNAL_SLOTS`](super::geometry::JOURNAL_SLOTS) journals.
-    pub const MANY_MOUNTS: Self = Self { incompatible: 2, ..Self::NONE };
+    pub(crate) const MANY_MOUNTS: Self = Self { incompatible: 2, ..Self::NONE };
     /// A [restore](crate::restore) is unfinished. The bit is out of sequence, because it is never
     /// [known](Self::KNOWN).
-    pub const RESTORING: Self = Self { incompatible: 1 << 62, ..Self::NONE };
+    pub(crate) const RESTORING: Self = Self { incompatible: 1 << 62, ..Self::NONE };
     /// All features of this program.
     pub const KNOWN: Self =
         Self::INODE_FLAGS.union(Self::LARGE_XATTRS).union(Self::QUOTAS).union(Self::MANY_MOUNTS);

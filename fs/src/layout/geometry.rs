@@ -145,7 +145,7 @@ impl SegmentNo {
 
     /// The open locks of all inodes in this segment.
     #[must_use]
-    pub const fn open_locks(self) -> Span {
+    pub(crate) const fn open_locks(self) -> Span {
         Span::segment(LOCK_OPENS, self.get(), BITMAP_BITS)
     }
 
@@ -242,7 +242,7 @@ impl InodeNo {
 
     /// The lock that marks the inode as open; see [`LOCK_OPENS`].
     #[must_use]
-    pub const fn open_lock(self) -> Name {
+    pub(crate) const fn open_lock(self) -> Name {
         Name::new(LOCK_OPENS, self.segment().get(), self.index())
     }
 

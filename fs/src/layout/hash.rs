@@ -31,7 +31,7 @@ impl NameHash {
 
     /// Whether the two hashes are equal apart from the tie-breaker bits.
     #[must_use]
-    pub const fn same_name_hash(self, of: Self) -> bool {
+    pub(crate) const fn same_name_hash(self, of: Self) -> bool {
         self.0 >> TIE_BITS == of.0 >> TIE_BITS
     }
 
@@ -43,7 +43,7 @@ impl NameHash {
 
     /// The lowest hash in page `prefix` at `depth`.
     #[must_use]
-    pub const fn first_of(depth: u8, prefix: u64) -> Self {
+    pub(crate) const fn first_of(depth: u8, prefix: u64) -> Self {
         if depth == 0 { Self(0) } else { Self(prefix << (63 - depth as u32)) }
     }
 

@@ -77,7 +77,7 @@ impl Change {
 
     /// The encoded size of [`Change::between`] for these blocks.
     #[must_use]
-    pub fn size_between(old: &[u8], new: &[u8]) -> usize {
+    pub(crate) fn size_between(old: &[u8], new: &[u8]) -> usize {
         let ranges = Differences::of(old, new);
         CHANGE_HEADER_BYTES
             + ranges.map(|(start, end)| RANGE_HEADER_BYTES + end - start).sum::<usize>()
@@ -255,7 +255,7 @@ impl Record {
     /// Reads the record length from the header at the start of `bytes`. Returns `None` unless the
     /// header is valid and matches `session` and `lsn`.
     #[must_use]
-    pub fn length_at(bytes: &[u8], session: SessionId, lsn: Lsn) -> Option<usize> {
+    pub(crate) fn length_at(bytes: &[u8], session: SessionId, lsn: Lsn) -> Option<usize> {
         if bytes.len() < RECORD_HEADER_BYTES || get_u32(bytes, 0) != MAGIC {
             return None;
         }

@@ -107,7 +107,7 @@ impl Superblock {
 
     /// Whether this program knows the format.
     #[must_use]
-    pub const fn is_known_format(&self) -> bool {
+    pub(crate) const fn is_known_format(&self) -> bool {
         matches!(self.format, FORMAT | FORMAT_WITH_FEATURES)
     }
 }

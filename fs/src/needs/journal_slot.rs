@@ -75,7 +75,6 @@ impl JournalSlot {
             self.ctx.locks.give_up(Span::one(journal_lock(slot))).await?;
             return Err(error);
         }
-        // After the features, because a session without their locks counts as version 4.
         self.barrier.acquire().await?;
         if self.journal.ring().is_none() {
             try_join(self.quotas.load_ledger(slot), self.writeback.start_intents(slot)).await?;

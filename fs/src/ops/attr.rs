@@ -3,10 +3,10 @@
 use blockstore::PAGE;
 use lockservice::Mode;
 
-use super::{Changes, PERMISSIONS, SETGID, SETUID, stamp};
+use super::{PERMISSIONS, SETGID, SETUID, stamp};
 use crate::{
     cache::state::allocation::Edit,
-    error::{Error, FileError},
+    error::Error,
     fs::Fs,
     layout::{
         geometry::{InodeNo, MAX_SIZE},
@@ -16,10 +16,14 @@ use crate::{
     types::{Entry, SetAttributes, SetTime},
 };
 
-impl Changes<'_> {
-    /// See [`Fs::setattr`].
+impl Fs {
+    /// Changes the attributes of `ino`, including its size.
+    ///
+    /// # Errors
+    /// [`Error::TooLarge`], [`Error::IsDirectory`]; [`Error::Invalid`] for a time with a billion
+    /// nanoseconds or more; [`Error::NotPermitted`] if the inode's flags forbid the change.
     #[world::compile_once]
-    pub async fn setattr(&self, ino: InodeNo, set: SetAttributes) -> Result<Entry, FileError> {
+    pub async fn setattr(&self, ino: InodeNo, set: SetAttributes) -> Result<Entry, Error> {
         if set.size.is_some_and(|size| size > MAX_SIZE) {
             return Err(Error::TooLarge.into());
         }
@@ -31,7 +35,7 @@ impl Changes<'_> {
         // for one, and a revocation may be waiting for such a page.
         let access = if set.size.is_some() { Access::Io } else { Access::Operation };
         self.driver
-            .run_change(access, |tx| {
+            .run_as(access, |tx| {
                 tx.prepare_change()?;
                 tx.hold(ino.lock(), Mode::Exclusive)?;
                 tx.check_setattr(ino, &set)?;
@@ -71,9 +75,7 @@ impl Changes<'_> {
             })
             .await
     }
-}
 
-impl Fs {
     /// Removes the file capabilities of a file that is being written, and with `bits` also the
     /// setuid and setgid bits. Returns whether the mode changed.
     ///

@@ -3,25 +3,32 @@
 use lockservice::Mode;
 use world::Time;
 
-use super::Changes;
+use crate::fs::Fs;
 use crate::{
     dir::check_name,
-    error::FileError,
+    error::Error,
     layout::{features::Features, geometry::InodeNo},
     txn::{Stop, Tx},
     types::{Attributes, Caller, EntryChange, Kind, Node},
 };
 
 #[expect(clippy::missing_errors_doc, reason = "each fails as the method of `Fs`")]
-impl Changes<'_> {
-    /// See [`crate::Fs::change_entry_if`].
+impl Fs {
+    /// Changes `name` in `parent` if `parent` is `top` or below it, and `accepts` returns `true` for
+    /// what the name refers to. The checks and the change are one atomic step for all mounts. Returns
+    /// whether the conditions held.
+    ///
+    /// `accepts` may be called repeatedly. It must neither block nor call this file system.
+    ///
+    /// # Errors
+    /// As [`Fs::link`], [`Fs::make`], [`Fs::unlink`] and [`Fs::rmdir`].
     pub async fn change_entry_if(
         &self,
         top: InodeNo,
         (parent, name): (InodeNo, &[u8]),
         change: EntryChange,
         accepts: impl Fn(Option<&Attributes>) -> bool + Send + Sync,
-    ) -> Result<bool, FileError> {
+    ) -> Result<bool, Error> {
         let mut written_back = Vec::new();
         let apply = |tx: &mut Tx<'_>, current: Option<Attributes>| match change {
             EntryChange::Link(ino) => link_over(tx, ino, (parent, name), &mut written_back),
@@ -43,7 +50,7 @@ impl Changes<'_> {
         (parent, name): (InodeNo, &[u8]),
         accepts: impl Fn(Option<&Attributes>) -> bool + Send + Sync,
         mut apply: impl FnMut(&mut Tx<'_>, Option<Attributes>) -> Result<(), Stop> + Send,
-    ) -> Result<bool, FileError> {
+    ) -> Result<bool, Error> {
         check_name(name)?;
         self.features
             .run_with_feature(Features::LARGE_XATTRS, |tx| {
@@ -64,7 +71,7 @@ impl Changes<'_> {
 
 /// Each of these changes an entry as [`crate::Fs::change_entry_if`] does.
 #[expect(clippy::missing_errors_doc, reason = "they fail as that function")]
-impl Changes<'_> {
+impl Fs {
     /// Creates the directory `name` with the mode 777, unless the name exists. It gets the extended
     /// attribute `label`, whose value is made from its attributes.
     #[world::compile_once]
@@ -75,7 +82,7 @@ impl Changes<'_> {
         caller: Caller,
         label: &[u8],
         value: fn(&Attributes) -> Vec<u8>,
-    ) -> Result<bool, FileError> {
+    ) -> Result<bool, Error> {
         let make = |tx: &mut Tx<'_>, _| {
             let ino = tx.make(parent, name, &Node::directory(0o777), caller)?;
             let value = value(&tx.entry(ino, Time::ZERO)?.attributes);
@@ -92,7 +99,7 @@ impl Changes<'_> {
         (parent, name): (InodeNo, &[u8]),
         file: InodeNo,
         accepts: impl Fn(Option<&Attributes>) -> bool + Send + Sync,
-    ) -> Result<bool, FileError> {
+    ) -> Result<bool, Error> {
         let mut written_back = Vec::new();
         let link = |tx: &mut Tx<'_>, _| {
             tx.charge_on_credit(file, parent)?;
@@ -109,7 +116,7 @@ impl Changes<'_> {
         (parent, name): (InodeNo, &[u8]),
         source: (InodeNo, &[u8]),
         accepts: impl Fn(&Attributes, Option<&Attributes>) -> bool + Send + Sync,
-    ) -> Result<bool, FileError> {
+    ) -> Result<bool, Error> {
         let (mut written_back, mut is_moved) = (Vec::new(), false);
         let (target, (from, old_name)) = ((parent, name), source);
         let apply = |tx: &mut Tx<'_>, replaced: Option<Attributes>| {

@@ -5,11 +5,12 @@
 use blockstore::{Offset, PAGE};
 use lockservice::{Mode, Span};
 
-use super::{Changes, PERMISSIONS, SETGID, SETUID, type_of};
+use super::{PERMISSIONS, SETGID, SETUID, type_of};
+use crate::fs::Fs;
 use crate::{
     cache::state::entry::Content,
     dir::check_name,
-    error::{Error, FileError},
+    error::Error,
     layout::{
         features::Features,
         geometry::{EXTENTS_PER_INODE, InodeNo},
@@ -25,15 +26,18 @@ use crate::{
 pub(super) const MAX_TARGET: usize = 4095;
 
 #[expect(clippy::missing_errors_doc, reason = "each fails as the method of `Fs`")]
-impl Changes<'_> {
-    /// See [`crate::Fs::make`].
+impl Fs {
+    /// Creates an inode of any kind under a new name. Does not open it.
+    ///
+    /// # Errors
+    /// [`Error::Exists`] and others.
     pub async fn make(
         &self,
         parent: InodeNo,
         name: &[u8],
         node: Node,
         caller: Caller,
-    ) -> Result<Entry, FileError> {
+    ) -> Result<Entry, Error> {
         check_name(name)?;
         if node.kind == Kind::Symlink && node.target.is_empty() {
             return Err(Error::NotFound.into());
@@ -49,14 +53,17 @@ impl Changes<'_> {
             .await
     }
 
-    /// See [`crate::Fs::create`].
+    /// Creates a regular file and opens it atomically; see [`Fs::release`].
+    ///
+    /// # Errors
+    /// [`Error::Exists`] and others.
     pub async fn create(
         &self,
         parent: InodeNo,
         name: &[u8],
         mode: u32,
         caller: Caller,
-    ) -> Result<Entry, FileError> {
+    ) -> Result<Entry, Error> {
         check_name(name)?;
         let node = Node::file(mode);
         self.features
@@ -68,7 +75,12 @@ impl Changes<'_> {
             .await
     }
 
-    /// See [`crate::Fs::create_or_open`].
+    /// As [`Fs::create`], but if the name refers to a file that the caller owns and may read and
+    /// write, opens that file, and with `truncate` empties it. Only for the owner does the mode
+    /// alone decide access; other callers need the kernel's permission check.
+    ///
+    /// # Errors
+    /// [`Error::Exists`] if the name refers to anything else.
     pub async fn create_or_open(
         &self,
         parent: InodeNo,
@@ -76,7 +88,7 @@ impl Changes<'_> {
         mode: u32,
         caller: Caller,
         truncate: bool,
-    ) -> Result<Entry, FileError> {
+    ) -> Result<Entry, Error> {
         check_name(name)?;
         let node = Node::file(mode);
         self.features
@@ -94,13 +106,17 @@ impl Changes<'_> {
             .await
     }
 
-    /// See [`crate::Fs::create_unnamed`].
+    /// Creates a regular file without a name and opens it (`O_TMPFILE`). The file inherits from
+    /// `parent`. Unless [`Fs::link`] names it, it is freed after its last close or a crash.
+    ///
+    /// # Errors
+    /// [`Error::NotDirectory`]; [`Error::NotFound`] if `parent` was removed.
     pub async fn create_unnamed(
         &self,
         parent: InodeNo,
         mode: u32,
         caller: Caller,
-    ) -> Result<Entry, FileError> {
+    ) -> Result<Entry, Error> {
         self.create_orphan(parent, mode, caller, true).await
     }
 
@@ -111,7 +127,7 @@ impl Changes<'_> {
         mode: u32,
         caller: Caller,
         is_charged: bool,
-    ) -> Result<Entry, FileError> {
+    ) -> Result<Entry, Error> {
         let node = Node::file(mode);
         self.features
             .run_with_feature(Features::LARGE_XATTRS, |tx| {
@@ -139,17 +155,15 @@ impl Changes<'_> {
             .await
     }
 
-    /// See [`crate::Fs::link`].
-    pub async fn link(
-        &self,
-        ino: InodeNo,
-        parent: InodeNo,
-        name: &[u8],
-    ) -> Result<Entry, FileError> {
+    /// Creates a hard link to `ino`, or the first name of an open file from [`Fs::create_unnamed`].
+    ///
+    /// # Errors
+    /// [`Error::NotPermitted`] for directories; [`Error::Exists`].
+    pub async fn link(&self, ino: InodeNo, parent: InodeNo, name: &[u8]) -> Result<Entry, Error> {
         check_name(name)?;
         let mut written_back = Vec::new();
         self.driver
-            .run_change(Access::Operation, |tx| {
+            .run_as(Access::Operation, |tx| {
                 tx.link(ino, parent, name, &mut written_back)?;
                 tx.reference(ino)
             })
@@ -158,7 +172,10 @@ impl Changes<'_> {
 }
 
 impl Tx<'_> {
-    /// See [`crate::Fs::link`].
+    /// Creates a hard link to `ino`, or the first name of an open file from [`Fs::create_unnamed`].
+    ///
+    /// # Errors
+    /// [`Error::NotPermitted`] for directories; [`Error::Exists`].
     pub(super) fn link(
         &mut self,
         ino: InodeNo,

@@ -8,14 +8,14 @@ use std::collections::BTreeMap;
 use blockstore::{BLOCK, CHUNK, Offset, PAGE};
 use lockservice::Mode;
 
-use super::{Changes, SETGID, SETUID};
+use super::{SETGID, SETUID};
 use crate::{
     cache::state::{
         allocation::{Edit, map_entries},
         entry::CachedInode,
         file_pages::disk_ranges,
     },
-    error::{Error, FileError},
+    error::Error,
     fs::Fs,
     layout::geometry::{InodeNo, MAX_SIZE},
     txn::{Access, Need, Stop, Tx},
@@ -26,8 +26,13 @@ use crate::{
 const GROUP_EXECUTE: u32 = 0o010;
 
 #[expect(clippy::missing_errors_doc, reason = "each fails as the method of `Fs`")]
-impl Changes<'_> {
-    /// See [`Fs::allocate_as`].
+impl Fs {
+    /// As [`Fs::allocate`], for a caller who belongs to `groups`. Every mode removes the file
+    /// capabilities, and also the setuid and setgid bits unless the caller has `CAP_FSETID`.
+    /// Returns whether the file's mode changed.
+    ///
+    /// # Errors
+    /// As [`Fs::allocate`].
     pub async fn allocate_as(
         &self,
         ino: InodeNo,
@@ -36,7 +41,7 @@ impl Changes<'_> {
         what: Allocate,
         has_fsetid: bool,
         groups: &[u32],
-    ) -> Result<bool, FileError> {
+    ) -> Result<bool, Error> {
         if length == 0 {
             return Err(Error::Invalid.into());
         }
@@ -50,7 +55,7 @@ impl Changes<'_> {
             }
             Ok(mode_changed)
         };
-        let mode_changed = self.driver.run_change(Access::Io, begin).await?;
+        let mode_changed = self.driver.run_as(Access::Io, begin).await?;
         let keep_size = match what {
             Allocate::Reserve { keep_size } => {
                 self.driver.run_io(|tx| tx.need_space_for_holes(ino, offset..end)).await?;
@@ -66,13 +71,26 @@ impl Changes<'_> {
             }
         };
         if !keep_size {
-            self.driver.run_change(Access::Operation, |tx| tx.grow(ino, end)).await?;
+            self.driver.run_as(Access::Operation, |tx| tx.grow(ino, end)).await?;
         }
         Ok(mode_changed)
     }
-}
 
-impl Fs {
+    /// Reserves, punches or zeroes `length` bytes from `offset`. Reserving only checks that there
+    /// is space now, and sets none aside. The setuid and setgid bits are kept.
+    ///
+    /// # Errors
+    /// [`Error::TooLarge`], [`Error::NoSpace`], [`Error::IsDirectory`].
+    pub async fn allocate(
+        &self,
+        ino: InodeNo,
+        offset: u64,
+        length: u64,
+        what: Allocate,
+    ) -> Result<(), Error> {
+        self.allocate_as(ino, offset, length, what, true, &[]).await.map(drop)
+    }
+
     /// The first offset at or after `offset` that is data, or with `hole` a hole. The end of the
     /// file counts as a hole. The result is exact to the page, except in a sparse file that a
     /// version 4 mount changed: there a hole within an extent counts as data.

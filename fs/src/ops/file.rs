@@ -7,7 +7,6 @@ use blockstore::PAGE;
 use bytes::Bytes;
 use lockservice::Mode;
 
-use super::Changes;
 use crate::{
     cache::{
         read::gather,
@@ -16,7 +15,7 @@ use crate::{
             read_ahead_limit::DistanceLimit,
         },
     },
-    error::{Error, FileError},
+    error::Error,
     fs::Fs,
     layout::{
         geometry::{InodeNo, MAX_SIZE},
@@ -30,25 +29,32 @@ use crate::{
 const SECONDS_PER_DAY: i64 = 24 * 3600;
 
 #[expect(clippy::missing_errors_doc, reason = "each fails as the method of `Fs`")]
-impl Changes<'_> {
-    /// See [`Fs::write`].
-    pub async fn write(&self, ino: InodeNo, offset: u64, data: Bytes) -> Result<(), FileError> {
+impl Fs {
+    /// Writes all of `data` at `offset`. The cache keeps exactly 1 MiB without a copy, so that should not be a
+    /// slice of a larger buffer.
+    ///
+    /// # Errors
+    /// [`Error::TooLarge`], [`Error::NoSpace`], [`Error::QuotaExceeded`], or an unreported
+    /// error of an earlier write-back of this file.
+    pub async fn write(&self, ino: InodeNo, offset: u64, data: Bytes) -> Result<(), Error> {
         self.take_writeback_error(ino)?;
         self.driver
-            .run_change(Access::Io, |tx| tx.write_through_gates(ino, Some(offset), &data))
+            .run_as(Access::Io, |tx| tx.write_through_gates(ino, Some(offset), &data))
             .await
             .map(drop)
     }
 
-    /// See [`Fs::append`].
-    pub async fn append(&self, ino: InodeNo, data: Bytes) -> Result<u64, FileError> {
+    /// Writes all of `data` at the current end of the file, atomically across mounts. Returns the
+    /// offset. This takes the file's lock, which [`Fs::forward_append`] avoids.
+    ///
+    /// # Errors
+    /// As [`Fs::write`].
+    pub async fn append(&self, ino: InodeNo, data: Bytes) -> Result<u64, Error> {
         self.take_writeback_error(ino)?;
         self.ctx.state.lock().served_appends.own_appends += 1;
-        self.driver.run_change(Access::Io, |tx| tx.write_through_gates(ino, None, &data)).await
+        self.driver.run_as(Access::Io, |tx| tx.write_through_gates(ino, None, &data)).await
     }
-}
 
-impl Fs {
     /// Reads `length` bytes from `offset`, in pieces. Returns fewer only at the end of the file.
     ///
     /// # Errors

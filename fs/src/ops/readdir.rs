@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::{
-    error::{Error, FileError},
+    error::Error,
     fs::Fs,
     layout::{geometry::InodeNo, hash::NameHash, inode::FileType},
     ops::kind_of,
@@ -162,7 +162,7 @@ impl Fs {
                     for ino in group {
                         match tx.entry(*ino, valid_until) {
                             Ok(entry) => batch.push((*ino, entry)),
-                            Err(Stop::Need(_) | Stop::Fail(FileError::Fs(Error::Stale))) => {}
+                            Err(Stop::Need(_) | Stop::Fail(Error::Stale)) => {}
                             Err(stop) => return Err(stop),
                         }
                     }

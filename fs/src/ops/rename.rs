@@ -2,10 +2,10 @@
 
 use lockservice::Mode;
 
-use super::Changes;
+use crate::fs::Fs;
 use crate::{
     dir::check_name,
-    error::{Error, FileError},
+    error::Error,
     layout::{features::Features, geometry::InodeNo, inode::FileType},
     txn::{Access, Effect, Need, Stop, Tx},
     types::{Caller, Kind, Node, RenameMode},
@@ -22,26 +22,34 @@ struct EntryName<'a> {
 }
 
 #[expect(clippy::missing_errors_doc, reason = "each fails as the method of `Fs`")]
-impl Changes<'_> {
-    /// See [`crate::Fs::rename_inodes`].
+impl Fs {
+    /// As [`Fs::rename`]. Returns the inodes that the old and the new name had, or `None` if both
+    /// had the same inode and nothing changed.
+    ///
+    /// # Errors
+    /// As [`Fs::rename`].
     #[world::compile_once]
     pub async fn rename_inodes(
         &self,
         (parent, name): (InodeNo, &[u8]),
         (new_parent, new_name): (InodeNo, &[u8]),
         mode: RenameMode,
-    ) -> Result<Option<(InodeNo, Option<InodeNo>)>, FileError> {
+    ) -> Result<Option<(InodeNo, Option<InodeNo>)>, Error> {
         check_name(name)?;
         check_name(new_name)?;
         let from = EntryName { dir: parent, name };
         let to = EntryName { dir: new_parent, name: new_name };
         let mut written_back = Vec::new();
         self.driver
-            .run_change(Access::Operation, |tx| tx.rename(from, to, mode, &mut written_back))
+            .run_as(Access::Operation, |tx| tx.rename(from, to, mode, &mut written_back))
             .await
     }
 
-    /// See [`crate::Fs::rename_whiteout`].
+    /// As [`Fs::rename`], and in the same atomic step leaves a whiteout under the old name: a
+    /// character device 0:0 that belongs to `caller` (`RENAME_WHITEOUT`).
+    ///
+    /// # Errors
+    /// As [`Fs::rename`]; [`Error::Invalid`] for [`RenameMode::Exchange`].
     pub async fn rename_whiteout(
         &self,
         parent: InodeNo,
@@ -50,7 +58,7 @@ impl Changes<'_> {
         new_name: &[u8],
         mode: RenameMode,
         caller: Caller,
-    ) -> Result<(), FileError> {
+    ) -> Result<(), Error> {
         check_name(name)?;
         check_name(new_name)?;
         if mode == RenameMode::Exchange {
@@ -69,10 +77,29 @@ impl Changes<'_> {
             })
             .await
     }
+
+    /// Renames an entry atomically.
+    ///
+    /// # Errors
+    /// As POSIX specifies; [`Error::Invalid`] if a directory would be moved into itself.
+    pub async fn rename(
+        &self,
+        parent: InodeNo,
+        name: &[u8],
+        new_parent: InodeNo,
+        new_name: &[u8],
+        mode: RenameMode,
+    ) -> Result<(), Error> {
+        self.rename_inodes((parent, name), (new_parent, new_name), mode).await.map(drop)
+    }
 }
 
 impl Tx<'_> {
-    /// See [`crate::Fs::rename_inodes`].
+    /// As [`Fs::rename`]. Returns the inodes that the old and the new name had, or `None` if both
+    /// had the same inode and nothing changed.
+    ///
+    /// # Errors
+    /// As [`Fs::rename`].
     fn rename(
         &mut self,
         from: EntryName<'_>,

@@ -19,10 +19,15 @@ impl Fs {
     }
 
     /// Makes syncs commit on a [quorum](blockstore::quorum) of block servers, so that they continue
-    /// while one is down. Call this before [`Fs::start`], and only if no client of version 4 can
-    /// recover the session.
+    /// while one is down. Call this before [`Fs::start`].
     pub fn use_journal_quorum(&self, quorum: Quorum) {
         self.journal.use_quorum(quorum);
+    }
+
+    /// Whether [`Fs::use_journal_quorum`] was called.
+    #[must_use]
+    pub fn uses_journal_quorum(&self) -> bool {
+        self.journal.uses_quorum()
     }
 
     /// Sets whether reads update access times. They do by default.

@@ -61,7 +61,7 @@ impl Fs {
 }
 
 #[async_trait]
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
+#[deny(clippy::missing_trait_methods, reason = "the defaults suit only test doubles")]
 impl Holder for Fs {
     async fn revoke(&self, span: Span, keep: Option<Mode>) {
         self.revoker.revoke(span, keep).await;

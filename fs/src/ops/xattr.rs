@@ -6,7 +6,7 @@ mod store;
 use bytes::Bytes;
 use lockservice::Mode;
 
-use super::{Changes, SETGID};
+use super::SETGID;
 use crate::{
     error::Error,
     fs::Fs,
@@ -128,8 +128,12 @@ impl Fs {
         self.set_xattr(ino, name, value, mode, |_| clear_setgid).await
     }
 
-    /// `clears_setgid` gets the inode's group.
-    async fn set_xattr(
+    /// As [`Fs::setxattr_as`]. If the inode has the setgid bit, `clears_setgid` gets its group, under
+    /// the locks of the change.
+    ///
+    /// # Errors
+    /// As [`Fs::setxattr_as`].
+    pub async fn set_xattr(
         &self,
         ino: InodeNo,
         name: &[u8],
@@ -197,24 +201,6 @@ impl Fs {
                 tx.put_xattr(ino, name, None)
             })
             .await
-    }
-}
-
-impl Changes<'_> {
-    /// As [`Fs::setxattr_as`]. If the inode has the setgid bit, `clears_setgid` gets its group, under
-    /// the locks of the change.
-    ///
-    /// # Errors
-    /// As [`Fs::setxattr_as`].
-    pub async fn set_xattr_with(
-        self,
-        ino: InodeNo,
-        name: &[u8],
-        value: &[u8],
-        mode: XattrMode,
-        clears_setgid: impl Fn(u32) -> bool + Send + Sync,
-    ) -> Result<(), Error> {
-        self.0.set_xattr(ino, name, value, mode, clears_setgid).await
     }
 }
 

@@ -6,7 +6,7 @@ use lockservice::Mode;
 use super::grants;
 use crate::{
     cache::state::entry::Content,
-    error::{Error, FileError},
+    error::Error,
     layout::{
         geometry::InodeNo,
         inode::FileType,
@@ -83,7 +83,7 @@ impl Tx<'_> {
             if may_wait && grants::has_room(&record, usage.total_without_deleted(), wanted) {
                 return Err(Need::QuotaReclaim.into());
             }
-            return Err(FileError::QuotaExceeded.into());
+            return Err(Error::QuotaExceeded.into());
         };
         record.grants = grants;
         self.put_quota(quota, &record)
@@ -127,11 +127,11 @@ impl Tx<'_> {
                 }
                 // The new name may be in a part of the tree that the scan has passed.
                 if self.inode(ino)?.file_type() == Some(FileType::Directory) {
-                    return Err(FileError::CrossesQuota.into());
+                    return Err(Error::CrossesQuota.into());
                 }
                 self.adopt(ino, target).map(drop)
             }
-            _ => Err(FileError::CrossesQuota.into()),
+            _ => Err(Error::CrossesQuota.into()),
         }
     }
 
@@ -143,7 +143,7 @@ impl Tx<'_> {
             (None, Some((target, record))) if !record.is_complete => {
                 self.adopt(ino, target).map(drop)
             }
-            _ => Err(FileError::CrossesQuota.into()),
+            _ => Err(Error::CrossesQuota.into()),
         }
     }
 
@@ -158,7 +158,7 @@ impl Tx<'_> {
             record.limits.bytes = record.limits.bytes.map(|limit| limit.saturating_mul(2));
             if !grants::has_room(&record, self.usage_by_slot(quota)?.total_without_deleted(), size)
             {
-                return Err(FileError::QuotaExceeded.into());
+                return Err(Error::QuotaExceeded.into());
             }
         }
         self.adopt(ino, quota).map(drop)

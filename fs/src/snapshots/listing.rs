@@ -32,7 +32,7 @@ impl SnapshotListing {
     pub const ATTRIBUTE: &str = "system.plumeria.snapshots.";
 
     /// As [`Self::ATTRIBUTE`], for the snapshots that were taken before a restore. The other listing
-    /// lacks them, so that no tool of an earlier release chooses one.
+    /// lacks them, so that no tool chooses one by accident.
     pub const UNDO_ATTRIBUTE: &str = "system.plumeria.undo-snapshots.";
 
     /// The value for the snapshots `after` an id: `is_scheduled`, and then a line for each.

@@ -117,7 +117,6 @@ impl SnapshotLocks {
 }
 
 #[async_trait]
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Locks for SnapshotLocks {
     fn session(&self) -> SessionId {
         SessionId(0)

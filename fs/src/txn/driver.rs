@@ -11,7 +11,7 @@ use metrics::waits::Cause;
 
 use crate::{
     context::Context,
-    error::{Error, FileError},
+    error::Error,
     layout::geometry::InodeNo,
     txn::{
         Access, Need, Stop, Tx,
@@ -73,21 +73,12 @@ impl Driver {
         Ok(self.drive(access, self.loan_policy.uses_loans(), &mut op).await?)
     }
 
-    /// As [`Self::run_as`], for a change that a quota may refuse.
-    pub(crate) async fn run_change<T: Send>(
-        &self,
-        access: Access,
-        mut op: impl FnMut(&mut Tx<'_>) -> Result<T, Stop> + Send,
-    ) -> Result<T, FileError> {
-        self.drive(access, false, &mut op).await
-    }
-
     async fn drive<T: Send>(
         &self,
         access: Access,
         may_borrow: bool,
         op: &mut (impl FnMut(&mut Tx<'_>) -> Result<T, Stop> + Send),
-    ) -> Result<T, FileError> {
+    ) -> Result<T, Error> {
         match self.attempt(access, may_borrow.then(Borrowing::default), op, None)? {
             Ok(result) => Ok(result),
             // Boxed, so that the future of a cache hit does not carry the state that a miss needs.
@@ -101,7 +92,7 @@ impl Driver {
         may_borrow: bool,
         op: &mut (impl FnMut(&mut Tx<'_>) -> Result<T, Stop> + Send),
         mut need: Need,
-    ) -> Result<T, FileError> {
+    ) -> Result<T, Error> {
         let provider = self.provider.upgrade().ok_or(Error::Closed)?;
         let mut retry = RetryState { loans: LoanRetry::new(may_borrow), ..Default::default() };
         loop {
@@ -124,7 +115,7 @@ impl Driver {
         borrowing: Option<Borrowing>,
         op: &mut impl FnMut(&mut Tx<'_>) -> Result<T, Stop>,
         retry: Option<&mut RetryState<'_>>,
-    ) -> Result<Result<T, Need>, FileError> {
+    ) -> Result<Result<T, Need>, Error> {
         if matches!(access, Access::Operation | Access::Io) {
             check_cancelled()?;
         }

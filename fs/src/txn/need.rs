@@ -4,7 +4,7 @@ use blockstore::Offset;
 use lockservice::{Mode, Name};
 
 use crate::{
-    error::{Error, FileError, Refusal},
+    error::{Error, Refusal},
     layout::{
         Damaged,
         geometry::InodeNo,
@@ -104,17 +104,11 @@ pub(crate) enum PageKind {
 #[derive(Debug)]
 pub(crate) enum Stop {
     Need(Need),
-    Fail(FileError),
+    Fail(Error),
 }
 
 impl From<Error> for Stop {
     fn from(error: Error) -> Self {
-        Self::Fail(error.into())
-    }
-}
-
-impl From<FileError> for Stop {
-    fn from(error: FileError) -> Self {
         Self::Fail(error)
     }
 }

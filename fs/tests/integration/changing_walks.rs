@@ -152,7 +152,12 @@ fn batch_leaves_a_silent_holder_alone() {
         }
         assert!(world.clock.now().since(started) < Duration::from_secs(1));
         world.clock.sleep(LEASE).await;
-        let sessions = volume.locks.server().sessions(Time::NEVER).await.unwrap();
+        let sessions = volume
+            .locks
+            .server()
+            .list_sessions(lockservice::Reports::Fresh, Time::NEVER)
+            .await
+            .unwrap();
         assert!(sessions.iter().any(|it| it.session == silent.session() && it.is_silent()));
     });
 }

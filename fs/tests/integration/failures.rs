@@ -54,7 +54,7 @@ async fn crash_and_recover<const N: usize>(volume: &Volume, mounts: [&Mount; N])
     let service = volume.locks.server();
     let deadline = volume.world.clock.now() + NEVER;
     let any_dead = |rows: Vec<SessionRow>| rows.iter().any(|row| dead.contains(&row.session));
-    while any_dead(service.sessions(deadline).await.unwrap()) {
+    while any_dead(service.list_sessions(lockservice::Reports::Fresh, deadline).await.unwrap()) {
         sleep(Duration::from_millis(5)).await;
     }
     next

@@ -150,7 +150,7 @@ async fn waiting_client_is_not_taken_for_version_4() {
         }
         let finish = async {
             volume.world.clock.sleep(Duration::from_millis(100)).await;
-            freeze.check().await.unwrap();
+            freeze.check().unwrap();
             drop(freeze);
             clerk.close().await.unwrap();
         };
@@ -183,6 +183,17 @@ async fn take_volume(volume: &Volume, clerk: &Clerk, is_repair: bool) -> Result<
         return Exclusion::acquire(&volume.world, clerk, Duration::from_secs(60)).await.map(drop);
     }
     Freeze::prepare(&volume.world, clerk).await?.evict_clients().await
+}
+
+#[virtual_time]
+#[test]
+async fn command_that_was_killed_at_its_start_blocks_no_snapshot() {
+    let volume = Volume::new().await;
+    tool(&volume, "killed", false).await.abandon();
+    let clerk = tool(&volume, "command", false).await;
+    let mut freeze = Freeze::prepare(&volume.world, &*clerk).await.unwrap();
+    assert!(freeze.try_stop_writers().await.unwrap());
+    freeze.check().unwrap();
 }
 
 #[virtual_time]

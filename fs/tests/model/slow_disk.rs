@@ -127,4 +127,8 @@ impl VirtualDisk for SlowDisk {
     fn traffic(&self) -> Traffic {
         self.disk.traffic()
     }
+
+    async fn has_snapshots(&self) -> Result<bool, Error> {
+        Ok(false)
+    }
 }

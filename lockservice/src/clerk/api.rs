@@ -57,21 +57,15 @@ pub trait Locks: Send + Sync {
 
     /// As [`Locks::held`], but also while the lease has lapsed and the session may still resume. For
     /// bookkeeping: the lock must not be used on this evidence.
-    fn granted(&self, name: Name, mode: Mode) -> Option<Held> {
-        self.held(name, mode)
-    }
+    fn granted(&self, name: Name, mode: Mode) -> Option<Held>;
 
     /// Waits while the lease has lapsed and the session may still resume. Fails once the session
     /// has ended.
-    async fn wait_for_lease(&self) -> Result<(), Error> {
-        Ok(())
-    }
+    async fn wait_for_lease(&self) -> Result<(), Error>;
 
     /// Expires the [silent](SessionRow::is_silent) sessions of this namespace, for a caller that
     /// needs what they hold but cannot wait for a lock.
-    async fn expire_silent_sessions(&self) -> Result<(), Error> {
-        Ok(())
-    }
+    async fn expire_silent_sessions(&self) -> Result<(), Error>;
 
     /// Returns all held locks.
     fn all_held(&self) -> Vec<Held>;
@@ -112,32 +106,24 @@ pub trait Locks: Send + Sync {
     /// was opened before the call. The service lists only the lowest
     /// [`crate::Table::MAX_LISTED_ROWS`] locks of a shard, so for a higher name the result may
     /// include holders.
-    async fn sessions_without(&self, _name: Name) -> Result<Vec<SessionRow>, Error> {
-        Err(Error::Protocol("this client cannot list sessions".to_owned()))
-    }
+    async fn sessions_without(&self, name: Name) -> Result<Vec<SessionRow>, Error>;
 
     /// Sends `request` to the [`Holder::answer`] of another session, at most once. Returns that
     /// session and its reply. Both holders must [use the relay](Holder::uses_relay).
     async fn call_peer(
         &self,
-        _to: Recipient,
-        _request: Bytes,
-        _deadline: Time,
-    ) -> Result<(SessionId, Bytes), RelayError> {
-        Err(RelayError::Unreachable)
-    }
+        to: Recipient,
+        request: Bytes,
+        deadline: Time,
+    ) -> Result<(SessionId, Bytes), RelayError>;
 
     /// Whether `peer` may have stopped renewing its lease. A [request](Locks::call_peer) to it can
     /// then end its session.
-    async fn may_be_silent(&self, _peer: SessionId) -> bool {
-        false
-    }
+    async fn may_be_silent(&self, peer: SessionId) -> bool;
 
     /// Those of `spans` for which no request in `mode` would wait for a holder that may be silent or
     /// dead. Such a request can end the holder's session. Returns all if the service cannot tell.
-    async fn without_silent_holders(&self, spans: Vec<Span>, _mode: Mode) -> Vec<Span> {
-        spans
-    }
+    async fn without_silent_holders(&self, spans: Vec<Span>, mode: Mode) -> Vec<Span>;
 
     /// Sets the stats (a small JSON object) that the next renewal sends for `plumeria status`.
     fn report(&self, stats: String);
@@ -146,13 +132,11 @@ pub trait Locks: Send + Sync {
     fn messages(&self) -> u64;
 
     /// Approximate bytes of memory for the record of held locks.
-    fn memory(&self) -> u64 {
-        0
-    }
+    fn memory(&self) -> u64;
 
     /// Stops renewing the lease and releases no further lock, so that the session expires and
     /// another client recovers it. A holder calls this when it cannot flush.
-    fn abandon(&self) {}
+    fn abandon(&self);
 
     /// Releases all locks through [`Holder::revoke`] and closes the session.
     async fn close(&self) -> Result<(), Error>;

@@ -11,6 +11,15 @@ use world::{
 };
 
 use super::{Clerk, Config, NoopHolder, usable_lease};
+use crate::protocol::{
+    forfeiture::{Forfeited, Resume},
+    group::{LockGroup, MoveId, Shard},
+    message::{Assignment, GroupCommand, GroupPart, GroupReply, LoadRow, LocksToRecover},
+    namespace::Namespace,
+    relay::Relay,
+    service::Reports,
+    transfer::{Transfer, Transferred},
+};
 use crate::{
     Error, Grant, Held, Holder, Locks, Mode, Name, RecoverError, Recoverer, Server, Service,
     SessionId, Span,
@@ -21,6 +30,7 @@ use crate::{
     registry::{Op, OpResults, Query, QueryResults, Revision, Store, WatchBatches, WatchSpec},
     server::{self, engine::InMemory},
 };
+use wire::rights::SessionOwner;
 
 const LEASE: Duration = Duration::from_secs(30);
 
@@ -86,11 +96,73 @@ impl Service for SlowService {
     ) -> Result<(), Error> {
         self.inner.recovered(dead, by, seen, at).await
     }
-    async fn sessions(&self, deadline: Time) -> Result<Vec<SessionRow>, Error> {
-        self.inner.sessions(deadline).await
-    }
     async fn locks(&self, deadline: Time) -> Result<LockRows, Error> {
         self.inner.locks(deadline).await
+    }
+    async fn open_owned(
+        &self,
+        _: Client,
+        _: bool,
+        _: SessionOwner,
+        _: Time,
+    ) -> Result<Opened, Error> {
+        unreachable!()
+    }
+    async fn list_sessions(&self, _: Reports, _: Time) -> Result<Vec<SessionRow>, Error> {
+        unreachable!()
+    }
+    async fn relay(&self, _: SessionId, _: Namespace, _: Time) -> Result<Relay, Error> {
+        unreachable!()
+    }
+    async fn retain(&self, _: SessionId, _: Duration, _: Time) -> Result<(), Error> {
+        unreachable!()
+    }
+    async fn resume(&self, _: Resume, _: Time) -> Result<Forfeited, Error> {
+        unreachable!()
+    }
+    async fn expire_silent(
+        &self,
+        _: Namespace,
+        _: Option<SessionId>,
+        _: Time,
+    ) -> Result<(), Error> {
+        unreachable!()
+    }
+    async fn find_silent_blockers(
+        &self,
+        _: SessionId,
+        _: &[Span],
+        _: Mode,
+        _: Time,
+    ) -> Result<Vec<bool>, Error> {
+        unreachable!()
+    }
+    async fn report_crash(&self, _: SessionId, _: u64, _: bool, _: Time) -> Result<(), Error> {
+        unreachable!()
+    }
+    async fn transfer(&self, _: Transfer, _: Time) -> Result<Transferred, Error> {
+        unreachable!()
+    }
+    fn shard(&self, _: Shard) -> Option<Arc<dyn Service>> {
+        None
+    }
+    async fn groups(&self, _: Time) -> Result<Assignment, Error> {
+        unreachable!()
+    }
+    async fn load(&self, _: Time) -> Result<Vec<LoadRow>, Error> {
+        unreachable!()
+    }
+    async fn estate(&self, _: SessionId, _: Time) -> Result<LocksToRecover, Error> {
+        unreachable!()
+    }
+    async fn direct(&self, _: GroupCommand, _: Time) -> Result<GroupReply, Error> {
+        unreachable!()
+    }
+    async fn export(&self, _: LockGroup, _: MoveId, _: Name, _: Time) -> Result<GroupPart, Error> {
+        unreachable!()
+    }
+    async fn accuse(&self, _: SessionId, _: bool, _: Time) -> Result<(), Error> {
+        unreachable!()
     }
 }
 

@@ -26,7 +26,6 @@ use crate::{
 };
 
 #[async_trait]
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Locks for Clerk {
     fn abandon(&self) {
         Self::abandon(self);

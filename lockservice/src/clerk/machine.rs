@@ -351,7 +351,12 @@ impl Machine {
 
     /// Releases locks in `within` that have been unused for `idle`. Above 90% of `limit` spans,
     /// also releases the least recently used ones, down to 80%.
-    pub fn release_idle(&mut self, within: Span, idle: Duration, limit: usize) -> Vec<Effect> {
+    pub(crate) fn release_idle(
+        &mut self,
+        within: Span,
+        idle: Duration,
+        limit: usize,
+    ) -> Vec<Effect> {
         let mut old = self.held.unused(within, self.now - idle, self.held.len());
         if self.held.len() > limit / 10 * 9 {
             old.extend(self.held.unused(within, self.now, self.held.len() - limit / 10 * 8));
@@ -366,12 +371,12 @@ impl Machine {
     }
 
     /// The number of revocations that are waiting or running.
-    pub fn pending_revocations(&self) -> usize {
+    pub(crate) fn pending_revocations(&self) -> usize {
         self.revocations.len()
     }
 
     /// Whether a waiting or running revocation overlaps `span`.
-    pub fn is_revoking(&self, span: Span) -> bool {
+    pub(crate) fn is_revoking(&self, span: Span) -> bool {
         self.revocations.values().any(|r| r.span.overlaps(span))
     }
 
@@ -382,7 +387,7 @@ impl Machine {
     }
 
     /// Tells the service that this session can recover others.
-    pub fn enable_recovery(&mut self) -> Vec<Effect> {
+    pub(crate) fn enable_recovery(&mut self) -> Vec<Effect> {
         self.queue.push(LockOp::Able);
         vec![Effect::Send]
     }

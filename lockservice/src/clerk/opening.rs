@@ -18,7 +18,6 @@ use crate::{
         error::Error,
         group::Shard,
         message::{Client, Opened},
-        profile::{ClassRefusal, RecoveryClass},
         service::Service,
         session_codec,
     },
@@ -57,30 +56,12 @@ impl Clerk {
         config: Config,
         renewal_service: impl FnOnce(&World) -> Arc<dyn Service> + Send + 'static,
     ) -> Result<Arc<Self>, Error> {
-        let class = RecoveryClass::Unrestricted;
-        Ok(Self::open_in_class(world, service, config, class, renewal_service).await?.0)
-    }
-
-    /// Like [`Clerk::open_with_renewal_service`], in a recovery class. A restricted session needs
-    /// all coordinators to run version 5. While a client of version 4 is connected, the session is
-    /// opened unrestricted instead. Also returns the class that the session has.
-    ///
-    /// # Errors
-    /// See [`Clerk::open`].
-    pub async fn open_in_class(
-        world: World,
-        service: Arc<dyn Service>,
-        config: Config,
-        mut class: RecoveryClass,
-        renewal_service: impl FnOnce(&World) -> Arc<dyn Service> + Send + 'static,
-    ) -> Result<(Arc<Self>, RecoveryClass), Error> {
-        let random = world.rng().next_u64();
-        let mut client = Client {
+        let client = Client {
             owner: config.owner,
             host: config.host,
             kind: config.kind,
             able: false,
-            nonce: session_codec::encode_nonce(random, class),
+            nonce: session_codec::encode_nonce(world.rng().next_u64()),
         };
         let acquire_timeout = config.patience.unwrap_or(Duration::from_secs(30));
         let deadline = world.clock.now() + acquire_timeout;
@@ -100,15 +81,7 @@ impl Clerk {
                         acquire_timeout,
                         renewal_service,
                     );
-                    return Ok((clerk, class));
-                }
-                Ok(Err(error))
-                    if class == RecoveryClass::Restricted
-                        && session_codec::decode_refusal(&error)
-                            == Some(ClassRefusal::Version4IsConnected) =>
-                {
-                    class = RecoveryClass::Unrestricted;
-                    client.nonce = session_codec::encode_nonce(random, class);
+                    return Ok(clerk);
                 }
                 Ok(Err(error @ (Error::Protocol(_) | Error::Denied(_)))) => return Err(error),
                 Ok(Err(_)) if world.clock.now() < deadline => {

@@ -56,12 +56,8 @@ impl Replicas {
 #[async_trait]
 impl Engine for Replicas {
     async fn propose(&self, command: Command, deadline: Time) -> Result<Bytes, Error> {
-        self.propose_encoded(command.encode().into(), deadline).await
-    }
-
-    async fn propose_encoded(&self, command: Bytes, deadline: Time) -> Result<Bytes, Error> {
         self.check()?;
-        self.table.propose_encoded(command, deadline).await
+        self.table.propose(command, deadline).await
     }
 
     async fn barrier(&self, _: Time) -> Result<(), Error> {
@@ -169,7 +165,7 @@ fn silent_session_is_kept_for_its_retention_across_leaders() {
         it.silence_holder().await;
         it.replicas.set_down(false);
         it.world.clock.sleep(RETENTION).await;
-        let rows = it.server.sessions(Time::NEVER).await.unwrap();
+        let rows = it.server.list_sessions(crate::Reports::Fresh, Time::NEVER).await.unwrap();
         assert!(rows[0].is_silent(), "{rows:?}");
         it.world.clock.sleep(LEASE + Duration::from_secs(1)).await;
         assert!(!it.is_live());

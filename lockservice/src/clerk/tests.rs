@@ -283,7 +283,7 @@ async fn session_list_has_fresh_stats() {
     drop(get(&a, 7, Mode::Exclusive).await);
     a.report("{\"dirty\":7}".to_owned());
     let deadline = test_world().clock.now() + SOON;
-    let rows = crate::Service::sessions(&*locals.server(), deadline).await.unwrap();
+    let rows = locals.server().list_sessions(crate::Reports::Fresh, deadline).await.unwrap();
     assert_eq!(rows.len(), 1);
     assert_eq!(rows[0].report, "{\"dirty\":7}");
     assert_eq!((rows[0].spans, rows[0].names, rows[0].client.owner.as_str()), (1, 1, "a"));
@@ -345,7 +345,11 @@ async fn close_waits_for_running_recovery() {
     // After its first close request, the session is assigned no more recoveries.
     let asked = async {
         loop {
-            let rows = locals.server().sessions(test_world().clock.now() + SOON).await.unwrap();
+            let rows = locals
+                .server()
+                .list_sessions(crate::Reports::Fresh, test_world().clock.now() + SOON)
+                .await
+                .unwrap();
             let row = rows.iter().find(|row| row.session == clerk.session()).unwrap();
             let recovers = rows.iter().any(|row| row.recoverer == Some(clerk.session()));
             if recovers && !row.client.able {

@@ -113,7 +113,7 @@ impl Clerk {
     ///
     /// # Errors
     /// [`Error::Expired`] if either session has lost its lease; [`Error::Denied`] if they belong to
-    /// different nodes or volumes; [`Error::Protocol`] if a coordinator runs an earlier release.
+    /// different nodes or volumes.
     /// Some of the locks may then have moved.
     pub async fn inherit(&self, from: Predecessor, kinds: &[u8]) -> Result<(), Error> {
         let shared = &self.shared;

@@ -28,7 +28,7 @@ impl ByteRange {
     pub const RECORDS: Self = Self { first: 0, last: i64::MAX.unsigned_abs() };
 
     /// The range for flock, beyond [`ByteRange::RECORDS`], so that flock and fcntl locks never
-    /// conflict, and inside [`ByteRange::WHOLE`], which version 4 mounts lock for flock.
+    /// conflict.
     pub const FLOCK: Self = Self { first: Self::RECORDS.last + 1, last: u64::MAX };
 
     /// Whether a program that locks this means the whole file.

@@ -4,6 +4,7 @@
 //! text.
 
 mod advisory;
+mod forfeiture;
 pub(crate) mod groups;
 pub(crate) mod registry;
 pub(crate) mod relay;
@@ -24,6 +25,10 @@ use crate::protocol::{
     proto,
 };
 
+use crate::protocol::{
+    forfeiture::{Forfeited, Resume},
+    group::Shard,
+};
 use advisory::{decode_advisory_row, decode_outcome, encode_advisory_row, encode_outcome};
 pub(crate) use advisory::{decode_lock_request, encode_lock_request};
 
@@ -324,7 +329,19 @@ impl Command {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         use proto::command::Command as P;
+        let numbers = |sessions: &[SessionId]| sessions.iter().map(|session| session.0).collect();
         let command = match self {
+            Self::Retain { session, retention } => {
+                P::Retain(proto::Retain { session: session.0, retention_ms: millis(*retention) })
+            }
+            Self::Silence { silent, resumed } => {
+                P::Silence(proto::Silence { silent: numbers(silent), resumed: numbers(resumed) })
+            }
+            Self::Resume(resume) => P::Resume(resume.encode()),
+            Self::Forfeit { session, locks } => {
+                P::Forfeit(proto::Forfeit { session: session.0, locks: Some(locks.encode()) })
+            }
+            Self::Transfer(it) => P::Transfer(transfer::encode_transfer(it, Shard::HOME)),
             Self::Open { client, replace } => {
                 P::Open(proto::Open { client: Some(client.into()), replace: *replace })
             }
@@ -341,8 +358,8 @@ impl Command {
             }),
             Self::Expire(session) => P::Expire(session.0),
             Self::ExpireMany { sessions, overdue } => P::ExpireMany(proto::ExpireMany {
-                sessions: sessions.iter().map(|session| session.0).collect(),
-                overdue: overdue.iter().map(|session| session.0).collect(),
+                sessions: numbers(sessions),
+                overdue: numbers(overdue),
             }),
             Self::Recovered { dead, by, seen } => {
                 P::Recovered(proto::Recovered { dead: dead.0, by: by.0, seen: seen.0 })
@@ -365,10 +382,33 @@ impl Command {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Decoded<Self> {
+        Self::decode_if_known(bytes)
+            .unwrap_or(Err(DecodeError("the command is of an unknown kind")))
+    }
+
+    /// Returns `None` for an entry of an unknown kind, and an error for an invalid value.
+    pub(crate) fn decode_if_known(bytes: &[u8]) -> Option<Decoded<Self>> {
+        match proto::Command::decode(bytes).ok()?.command? {
+            proto::command::Command::Group(proto::GroupCommand { command: None, .. }) => None,
+            command => Some(Self::validate(command)),
+        }
+    }
+
+    fn validate(command: proto::command::Command) -> Decoded<Self> {
         use proto::command::Command as P;
-        let command =
-            proto::Command::decode(bytes).map_err(|_| DecodeError("cannot decode command"))?;
-        Ok(match required(command.command)? {
+        let ids =
+            |numbers: Vec<u64>| numbers.into_iter().map(decode_session_id).collect::<Decoded<_>>();
+        Ok(match command {
+            P::Retain(retain) => Self::Retain {
+                session: decode_session_id(retain.session)?,
+                retention: Duration::from_millis(retain.retention_ms),
+            },
+            P::Silence(it) => Self::Silence { silent: ids(it.silent)?, resumed: ids(it.resumed)? },
+            P::Resume(resume) => Self::Resume(Resume::decode(resume)?),
+            P::Forfeit(forfeit) => Self::Forfeit {
+                session: decode_session_id(forfeit.session)?,
+                locks: Forfeited::decode(required(forfeit.locks)?)?,
+            },
             P::Open(open) => {
                 Self::Open { client: decode_client(required(open.client)?)?, replace: open.replace }
             }
@@ -383,20 +423,15 @@ impl Command {
                 asks: decode_lock_ops(batch.asks)?,
             },
             P::Expire(session) => Self::Expire(decode_session_id(session)?),
-            P::ExpireMany(many) => Self::ExpireMany {
-                sessions: many
-                    .sessions
-                    .into_iter()
-                    .map(decode_session_id)
-                    .collect::<Decoded<_>>()?,
-                overdue: many.overdue.into_iter().map(decode_session_id).collect::<Decoded<_>>()?,
-            },
+            P::ExpireMany(many) => {
+                Self::ExpireMany { sessions: ids(many.sessions)?, overdue: ids(many.overdue)? }
+            }
             P::Recovered(recovered) => Self::Recovered {
                 dead: decode_session_id(recovered.dead)?,
                 by: decode_session_id(recovered.by)?,
                 seen: Grant(recovered.seen),
             },
-            P::Transfer(_) => return Err(DecodeError("invalid transfer of locks")),
+            P::Transfer(it) => Self::Transfer(transfer::decode_transfer(&it)?),
             P::Group(command) => Self::Group(groups::decode_group_command(command)?),
             P::Close(session) => Self::Close(decode_session_id(session)?),
             P::Tree(change) => Self::Tree {

@@ -12,6 +12,10 @@ use crate::protocol::{
     message::registry::{Op, OpResults},
     name::{Grant, Held, Mode, Name, SessionId, Span},
 };
+use crate::protocol::{
+    forfeiture::{Forfeited, Resume},
+    transfer::Transfer,
+};
 
 mod groups;
 pub(crate) mod registry;
@@ -186,7 +190,7 @@ pub struct Client {
 
 impl Client {
     /// The maximum length of `owner` and of `host`, in bytes.
-    pub const MAX_TEXT: usize = 4096;
+    pub(crate) const MAX_TEXT: usize = 4096;
 }
 
 /// An entry of the replicated log.
@@ -235,7 +239,7 @@ pub enum Command {
     /// A command about shards and lock groups.
     Group(GroupCommand),
     /// Like [`Command::Open`], for a node of a secured cluster. The session ID names the node, and
-    /// only sessions of that node are replaced. From version 5 on.
+    /// only sessions of that node are replaced.
     OpenOwned {
         /// The client.
         client: Client,
@@ -244,13 +248,38 @@ pub enum Command {
         /// The node and its access.
         owner: SessionOwner,
     },
-    /// Like [`Command::Expire`], for sessions that fail together. From version 5 on.
+    /// Like [`Command::Expire`], for sessions that fail together.
     ExpireMany {
         /// The sessions whose leases expired.
         sessions: Vec<SessionId>,
         /// Sessions that have missed a renewal. They are assigned a recovery only if no other can be.
         overdue: Vec<SessionId>,
     },
+    /// Sets how long a session is kept after the end of its lease.
+    Retain {
+        /// The session.
+        session: SessionId,
+        /// Zero restores the default.
+        retention: Duration,
+    },
+    /// Records the changes in the silence of retained sessions.
+    Silence {
+        /// Those that have fallen silent.
+        silent: Vec<SessionId>,
+        /// Those that have renewed since.
+        resumed: Vec<SessionId>,
+    },
+    /// See [`crate::Service::resume`].
+    Resume(Resume),
+    /// Takes shared locks from a silent session.
+    Forfeit {
+        /// The session.
+        session: SessionId,
+        /// The locks, with the revision that the session must still have.
+        locks: Forfeited,
+    },
+    /// See [`crate::Service::transfer`].
+    Transfer(Transfer),
 }
 
 /// The result of a [`Command`].

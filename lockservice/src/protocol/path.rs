@@ -26,9 +26,9 @@ pub enum BadPath {
 
 impl NodePath {
     /// The maximum length of a path, in bytes.
-    pub const MAX_LEN: usize = 1024;
+    pub(crate) const MAX_LEN: usize = 1024;
     /// The maximum length of one component, in bytes.
-    pub const MAX_COMPONENT_LEN: usize = 255;
+    pub(crate) const MAX_COMPONENT_LEN: usize = 255;
 
     /// Parses a path.
     ///

@@ -13,7 +13,7 @@ pub struct Profile {
     /// Set for the sessions that other clients must recognize.
     pub purpose: Option<Purpose>,
     /// Which clients may recover the session.
-    pub recovery_class: RecoveryClass,
+    pub(crate) recovery_class: RecoveryClass,
     pub(crate) release: Release,
 }
 
@@ -35,9 +35,9 @@ pub enum Purpose {
     RawWriter,
 }
 
-/// Which clients may recover a session.
+/// Which clients may recover a session. Old logs replay by this; every new session is restricted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum RecoveryClass {
+pub(crate) enum RecoveryClass {
     /// A client of any version.
     Unrestricted,
     /// No client of version 4, which would miss the part of a journal that is only on a quorum of
@@ -50,13 +50,6 @@ pub enum RecoveryClass {
 pub(crate) enum Release {
     Version4,
     Version5OrLater,
-}
-
-/// Why a session cannot be opened in its recovery class.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum ClassRefusal {
-    /// A restricted session might be left without a recoverer.
-    Version4IsConnected,
 }
 
 impl Profile {

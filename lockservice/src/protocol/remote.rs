@@ -11,11 +11,11 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures_util::StreamExt;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 use wire::rights::SessionOwner;
 use world::{Address, Time, World};
 
-pub use self::server::{Adapter, adapter, adapter_with_volumes};
+pub use self::server::{Adapter, adapter};
 pub(crate) use self::status::{from_status, invalid_reply, invalid_request, to_status};
 use crate::protocol::{
     convert::{
@@ -123,7 +123,6 @@ impl Remote {
 }
 
 #[async_trait]
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Service for Remote {
     async fn open(&self, client: Client, replace: bool, deadline: Time) -> Result<Opened, Error> {
         let message = proto::Open { client: Some((&client).into()), replace };
@@ -210,10 +209,6 @@ impl Service for Remote {
             client.tell_recovered(request).await
         };
         self.call(deadline, message, call).await.map(|proto::Done {}| ())
-    }
-
-    async fn sessions(&self, deadline: Time) -> Result<Vec<SessionRow>, Error> {
-        self.list_sessions(Reports::Fresh, deadline).await
     }
 
     async fn list_sessions(
@@ -303,11 +298,7 @@ impl Service for Remote {
         let message =
             proto::WantedSpans { session: session.0, spans, mode: encode_mode(Some(mode)) };
         let call = |mut client: LockServiceClient<_>, request| async move {
-            // Otherwise a coordinator of an earlier release would be asked until the deadline.
-            client.find_silent_blockers(request).await.map_err(|status| match status.code() {
-                Code::Unimplemented => to_status(&Error::Protocol(status.message().to_owned())),
-                _ => status,
-            })
+            client.find_silent_blockers(request).await
         };
         self.call(deadline, message, call).await.map(|reply: proto::BlockedSpans| reply.is_blocked)
     }

@@ -106,8 +106,8 @@ impl Router {
     }
 
     /// Creates a router over the coordinators that `members` currently holds. It notifies `refresh`
-    /// when it finds no leader among them. With a `peer`, both routers share leader discovery as
-    /// in [`Router::with_shared_leader`].
+    /// when it finds no leader among them. With a `peer`, both routers share leader discovery: when a
+    /// renewal on one reaches a new leader, streams from the frozen old leader end on both.
     #[must_use]
     pub fn following(
         world: World,
@@ -118,25 +118,6 @@ impl Router {
         let members = Members::Following { current: members, refresh, shard: None };
         let leader = peer.map_or_else(Arc::default, |peer| Arc::clone(&peer.leader));
         Arc::new(Self { world, members, leader })
-    }
-
-    /// Creates a second router that has its own runtime and connections but shares leader discovery
-    /// with this one. `members` must list the same coordinators in the same order.
-    ///
-    /// When a renewal on one router reaches a new leader, streams from the frozen old leader end on
-    /// both.
-    ///
-    /// # Panics
-    /// If the number of members differs.
-    #[must_use]
-    pub fn with_shared_leader(&self, world: World, members: Vec<Member>) -> Arc<Self> {
-        let count = self.members.current().len();
-        assert_eq!(members.len(), count, "both routers need the same coordinators");
-        Arc::new(Self {
-            world,
-            members: Members::Fixed(members.into()),
-            leader: Arc::clone(&self.leader),
-        })
     }
 
     /// Retries `call` until the leader replies. Every service call is idempotent.
@@ -208,7 +189,6 @@ impl Router {
 }
 
 #[async_trait]
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Service for Router {
     async fn open(&self, client: Client, replace: bool, deadline: Time) -> Result<Opened, Error> {
         let client = &client;
@@ -282,11 +262,6 @@ impl Service for Router {
             member.recovered(dead, by, seen, until).await
         })
         .await
-    }
-
-    async fn sessions(&self, deadline: Time) -> Result<Vec<SessionRow>, Error> {
-        self.call_leader(deadline, |member, until| async move { member.sessions(until).await })
-            .await
     }
 
     async fn list_sessions(
@@ -548,11 +523,12 @@ mod tests {
         let next = Server::start(world.clone(), Arc::new(InMemory::default()), config);
         let members = || -> Vec<Member> { vec![(1, frozen.clone() as _), (2, next.clone() as _)] };
         let streams = Router::new(world.clone(), members());
-        let renewals = streams.with_shared_leader(world.clone(), members());
+        let (_sender, list) = tokio::sync::watch::channel(members().into());
+        let renewals = Router::following(world.clone(), list, Arc::default(), Some(&streams));
         let mut leader_changed = Box::pin(streams.leader_changed(1));
         assert!((&mut leader_changed).now_or_never().is_none());
         let deadline = world.clock.now() + Duration::from_secs(5);
-        renewals.sessions(deadline).await.unwrap();
+        renewals.list_sessions(crate::Reports::Fresh, deadline).await.unwrap();
         assert!(leader_changed.now_or_never().is_some());
     }
 
@@ -571,7 +547,8 @@ mod tests {
             refresh.notified().await;
             list.send_replace(vec![(4, added as Arc<dyn crate::Service>)].into());
         };
-        let call = router.sessions(world.clock.now() + Duration::from_secs(3));
+        let call =
+            router.list_sessions(crate::Reports::Fresh, world.clock.now() + Duration::from_secs(3));
         tokio::join!(call, learn).0.unwrap();
     }
 

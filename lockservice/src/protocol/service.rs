@@ -22,8 +22,8 @@ use crate::protocol::{
     transfer::{Transfer, Transferred},
 };
 
-/// The reports in a list of sessions. Each has up to 64 KiB. Coordinators before version 10 always
-/// answer with fresh ones.
+/// The reports in a list of sessions. Each has up to 64 KiB. Release 0.6.0 always answers with
+/// fresh ones.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reports {
     /// None.
@@ -50,12 +50,10 @@ pub trait Service: Store {
     async fn open_owned(
         &self,
         _: Client,
-        _replace: bool,
+        replace: bool,
         _: SessionOwner,
         _: Time,
-    ) -> Result<Opened, Error> {
-        Err(no_owned_sessions_error())
-    }
+    ) -> Result<Opened, Error>;
 
     /// Commits a batch of operations, once per `seq`. The results arrive as events.
     async fn request(
@@ -91,50 +89,32 @@ pub trait Service: Store {
         deadline: Time,
     ) -> Result<(), Error>;
 
-    /// Lists the sessions. Makes every client send fresh stats, and waits up to 300 ms for them.
-    async fn sessions(&self, deadline: Time) -> Result<Vec<SessionRow>, Error>;
-
     /// Lists the sessions, with the given kind of reports.
-    async fn list_sessions(&self, _: Reports, deadline: Time) -> Result<Vec<SessionRow>, Error> {
-        self.sessions(deadline).await
-    }
+    async fn list_sessions(&self, _: Reports, deadline: Time) -> Result<Vec<SessionRow>, Error>;
 
     /// Lists the holders and waiters.
     async fn locks(&self, deadline: Time) -> Result<LockRows, Error>;
 
-    /// Opens the session's [relay](crate::relay) stream, replacing any previous one. Fails with
-    /// [`Error::Protocol`] if the service does not relay.
-    async fn relay(&self, _: SessionId, _: Namespace, _: Time) -> Result<Relay, Error> {
-        Err(Error::Protocol("this service relays no messages".to_owned()))
-    }
+    /// Opens the session's [relay](crate::relay) stream, replacing any previous one.
+    async fn relay(&self, _: SessionId, _: Namespace, _: Time) -> Result<Relay, Error>;
 
     /// Keeps `session` for up to `retention` after its lease has ended, so that it can still renew.
     /// The service expires such a *silent* session as soon as another one needs what it holds. Zero
     /// restores the default, expiry with the lease.
-    ///
-    /// Fails with [`Error::Protocol`] until all coordinators run version 6.
-    async fn retain(&self, _: SessionId, _retention: Duration, _: Time) -> Result<(), Error> {
-        Err(Error::Protocol("this service retains no sessions".to_owned()))
-    }
+    async fn retain(&self, _: SessionId, retention: Duration, _: Time) -> Result<(), Error>;
 
     /// Lets the service take shared locks from a silent session instead of expiring it. After any
     /// silence, the session can then renew only once this call has returned an empty list.
-    ///
-    /// Fails with [`Error::Protocol`] until all coordinators run version 7.
-    async fn resume(&self, _: Resume, _: Time) -> Result<Forfeited, Error> {
-        Err(Error::Protocol("this service takes no locks from silent sessions".to_owned()))
-    }
+    async fn resume(&self, _: Resume, _: Time) -> Result<Forfeited, Error>;
 
     /// Expires the silent sessions of a namespace, or `only` one of them. A session whose lease is
     /// still running is not affected.
     async fn expire_silent(
         &self,
         _: Namespace,
-        _only: Option<SessionId>,
+        only: Option<SessionId>,
         _: Time,
-    ) -> Result<(), Error> {
-        Ok(())
-    }
+    ) -> Result<(), Error>;
 
     /// For each of `spans`, whether a request of `session` would wait for a holder that is dead or has
     /// missed a renewal. The answer is only a hint, for requests that the caller can do without.
@@ -144,9 +124,7 @@ pub trait Service: Store {
         spans: &[Span],
         _: Mode,
         _: Time,
-    ) -> Result<Vec<bool>, Error> {
-        Ok(vec![false; spans.len()])
-    }
+    ) -> Result<Vec<bool>, Error>;
 
     /// Reports that the process of a session is dead. The session then expires with its lease,
     /// whatever its retention. With `is_cache_gone`, it expires at once: the caller has proved that
@@ -156,62 +134,40 @@ pub trait Service: Store {
     async fn report_crash(
         &self,
         _: SessionId,
-        _nonce: u64,
-        _is_cache_gone: bool,
+        nonce: u64,
+        is_cache_gone: bool,
         _: Time,
-    ) -> Result<(), Error> {
-        Err(Error::Protocol("this service takes no reports of crashes".to_owned()))
-    }
+    ) -> Result<(), Error>;
 
     /// Moves this shard's locks from one session to another, which learns of them from its event
     /// stream. Fails with [`Error::Expired`] unless both sessions are live afterwards.
-    async fn transfer(&self, _: Transfer, _: Time) -> Result<Transferred, Error> {
-        Err(Error::Protocol("this service transfers no locks".to_owned()))
-    }
+    async fn transfer(&self, _: Transfer, _: Time) -> Result<Transferred, Error>;
 
     // The remaining methods are for services with several shards. Shards other than home serve only
-    // these, `request`, `listen` and `transfer`. A single-shard implementation can keep the defaults.
+    // these, `request`, `listen` and `transfer`.
 
     /// Returns another shard of the same service, reached the same way, if that shard exists.
-    fn shard(&self, _: Shard) -> Option<Arc<dyn Service>> {
-        None
-    }
+    fn shard(&self, _: Shard) -> Option<Arc<dyn Service>>;
 
     /// Returns the placement of every group. Home shard only.
-    async fn groups(&self, _: Time) -> Result<Assignment, Error> {
-        Err(single_shard_error())
-    }
+    async fn groups(&self, _: Time) -> Result<Assignment, Error>;
 
     /// Returns the load of each group that this shard serves.
-    async fn load(&self, _: Time) -> Result<Vec<LoadRow>, Error> {
-        Err(single_shard_error())
-    }
+    async fn load(&self, _: Time) -> Result<Vec<LoadRow>, Error>;
 
     /// Returns a dead session's locks on this shard. Fails with [`Error::Unmet`] until the shard
     /// knows that the session is dead.
-    async fn estate(&self, _dead: SessionId, _: Time) -> Result<LocksToRecover, Error> {
-        Err(single_shard_error())
-    }
+    async fn estate(&self, dead: SessionId, _: Time) -> Result<LocksToRecover, Error>;
 
     /// Commits a [`GroupCommand`].
-    async fn direct(&self, _: GroupCommand, _: Time) -> Result<GroupReply, Error> {
-        Err(single_shard_error())
-    }
+    async fn direct(&self, _: GroupCommand, _: Time) -> Result<GroupReply, Error>;
 
     /// Returns one page of a frozen group's state, starting at the given name.
-    async fn export(&self, _: LockGroup, _: MoveId, _: Name, _: Time) -> Result<GroupPart, Error> {
-        Err(single_shard_error())
-    }
+    async fn export(&self, _: LockGroup, _: MoveId, _: Name, _: Time) -> Result<GroupPart, Error>;
 
     /// Asks the home shard to fence a session that has not completed a revocation. `hopeless` means
     /// that the revocation timed out; otherwise the session ignored a resent revocation.
-    async fn accuse(&self, _: SessionId, _hopeless: bool, _: Time) -> Result<(), Error> {
-        Err(single_shard_error())
-    }
-}
-
-fn single_shard_error() -> Error {
-    Error::Protocol("this service has only one shard".to_owned())
+    async fn accuse(&self, _: SessionId, hopeless: bool, _: Time) -> Result<(), Error>;
 }
 
 /// The reply to [`Service::open_owned`] from anything but a server.

@@ -6,21 +6,17 @@
 //! | volume | Outside the default namespace, the owner starts with `volume NAME (NAMESPACE): `. |
 //! | purpose | The rest of the owner ends with `publisher`, or starts with `writer, process`. |
 //! | release and recovery class | The upper 24 bits of the nonce. They are random in version 4. |
-//! | [`ClassRefusal`] | The reason in [`Error::Denied`]. |
 
 use crate::protocol::{
-    error::Error,
     message::Client,
     namespace::Namespace,
-    profile::{ClassRefusal, Profile, Purpose, RecoveryClass, Release, SessionVolume},
+    profile::{Profile, Purpose, RecoveryClass, Release, SessionVolume},
 };
 
 /// The bits of a nonce that stay random.
 const RANDOM_BITS: u32 = 40;
 const UNRESTRICTED_PREFIX: u64 = 0x9d_51a4;
 const RESTRICTED_PREFIX: u64 = UNRESTRICTED_PREFIX + 1;
-
-const VERSION_4_IS_CONNECTED: &str = "a client of version 4 is connected";
 
 impl Client {
     /// Decodes the properties of the client's session.
@@ -79,13 +75,9 @@ fn decode_purpose(name: &str) -> Option<Purpose> {
     }
 }
 
-/// The nonce of a client of this release.
-pub(crate) const fn encode_nonce(random: u64, class: RecoveryClass) -> u64 {
-    let prefix = match class {
-        RecoveryClass::Unrestricted => UNRESTRICTED_PREFIX,
-        RecoveryClass::Restricted => RESTRICTED_PREFIX,
-    };
-    prefix << RANDOM_BITS | random >> (u64::BITS - RANDOM_BITS)
+/// The nonce of a new session.
+pub(crate) const fn encode_nonce(random: u64) -> u64 {
+    RESTRICTED_PREFIX << RANDOM_BITS | random >> (u64::BITS - RANDOM_BITS)
 }
 
 pub(crate) const fn decode_nonce(nonce: u64) -> (Release, RecoveryClass) {
@@ -94,17 +86,6 @@ pub(crate) const fn decode_nonce(nonce: u64) -> (Release, RecoveryClass) {
         RESTRICTED_PREFIX => (Release::Version5OrLater, RecoveryClass::Restricted),
         _ => (Release::Version4, RecoveryClass::Unrestricted),
     }
-}
-
-pub(crate) fn encode_refusal(refusal: ClassRefusal) -> Error {
-    match refusal {
-        ClassRefusal::Version4IsConnected => Error::Denied(VERSION_4_IS_CONNECTED.to_owned()),
-    }
-}
-
-pub(crate) fn decode_refusal(error: &Error) -> Option<ClassRefusal> {
-    let Error::Denied(reason) = error else { return None };
-    reason.contains(VERSION_4_IS_CONNECTED).then_some(ClassRefusal::Version4IsConnected)
 }
 
 #[cfg(test)]
@@ -159,27 +140,16 @@ mod tests {
 
     #[test]
     fn nonce_carries_the_release_and_the_recovery_class() {
-        for (class, released) in [
-            (RecoveryClass::Unrestricted, 0x9d51_a401_2345_6789),
-            (RecoveryClass::Restricted, 0x9d51_a501_2345_6789),
+        assert_eq!(encode_nonce(0x0123_4567_89ab_cdef), 0x9d51_a501_2345_6789);
+        for (nonce, class) in [
+            (0x9d51_a401_2345_6789, RecoveryClass::Unrestricted),
+            (encode_nonce(0), RecoveryClass::Restricted),
+            (encode_nonce(u64::MAX), RecoveryClass::Restricted),
         ] {
-            assert_eq!(encode_nonce(0x0123_4567_89ab_cdef, class), released);
-            for random in [0, u64::MAX] {
-                let decoded = profile("", encode_nonce(random, class));
-                assert_eq!(decoded.release, Release::Version5OrLater);
-                assert_eq!(decoded.recovery_class, class);
-            }
+            assert_eq!(decode_nonce(nonce), (Release::Version5OrLater, class));
         }
         for random in [0, 0x9d51_a3ff_ffff_ffff, 0x9d51_a600_0000_0000, u64::MAX] {
             assert_eq!(decode_nonce(random), (Release::Version4, RecoveryClass::Unrestricted));
         }
-    }
-
-    #[test]
-    fn denial_carries_the_refusal() {
-        let error = encode_refusal(ClassRefusal::Version4IsConnected);
-        assert_eq!(error, Error::Denied("a client of version 4 is connected".to_owned()));
-        assert_eq!(decode_refusal(&error), Some(ClassRefusal::Version4IsConnected));
-        assert_eq!(decode_refusal(&Error::Denied("node 3 is revoked".to_owned())), None);
     }
 }

@@ -42,14 +42,6 @@ pub async fn locks(home: Arc<dyn Service>, deadline: Time) -> Result<LockRows, E
 ///
 /// # Errors
 /// If a shard does not reply.
-pub async fn sessions(home: Arc<dyn Service>, deadline: Time) -> Result<Vec<SessionRow>, Error> {
-    list_sessions(home, Reports::Fresh, deadline).await
-}
-
-/// As [`sessions`], with the given kind of reports.
-///
-/// # Errors
-/// If a shard does not reply.
 pub async fn list_sessions(
     home: Arc<dyn Service>,
     reports: Reports,

@@ -63,11 +63,11 @@ fn check_version(version: Option<u64>, found: u64) -> Result<(), NodeError> {
 
 impl Tree {
     /// The maximum size of one node's data, in bytes.
-    pub const MAX_DATA_LEN: usize = MAX_NODE_DATA_LEN;
+    pub(crate) const MAX_DATA_LEN: usize = MAX_NODE_DATA_LEN;
     /// The maximum number of nodes.
-    pub const MAX_NODES: usize = 1_000_000;
+    pub(crate) const MAX_NODES: usize = 1_000_000;
     /// The maximum total size of all paths and data, in bytes.
-    pub const MAX_TOTAL_BYTES: usize = 256 << 20;
+    pub(crate) const MAX_TOTAL_BYTES: usize = 256 << 20;
 
     /// The current revision.
     #[must_use]
@@ -112,26 +112,26 @@ impl Tree {
     }
 
     /// Deletes the ephemeral nodes of `session`.
-    pub fn remove_ephemeral_nodes(&mut self, session: SessionId) {
+    pub(crate) fn remove_ephemeral_nodes(&mut self, session: SessionId) {
         for path in self.owned.remove(&session).unwrap_or_default() {
             self.remove_row(&path);
         }
     }
 
     /// Starts recording changes for [`Tree::drain`].
-    pub fn start_recording(&mut self) {
+    pub(crate) fn start_recording(&mut self) {
         self.recording = true;
     }
 
     /// Stops recording, and discards the recorded changes.
-    pub fn stop_recording(&mut self) {
+    pub(crate) fn stop_recording(&mut self) {
         self.recording = false;
         self.changes.clear();
     }
 
     /// Whether changes have been recorded without a gap since [`Tree::start_recording`].
     #[must_use]
-    pub fn is_recording(&self) -> bool {
+    pub(crate) fn is_recording(&self) -> bool {
         self.recording
     }
 

@@ -21,10 +21,6 @@ use crate::{
 pub trait Engine: Send + Sync + 'static {
     /// Commits a command and returns the table's encoded reply.
     async fn propose(&self, command: Command, deadline: Time) -> Result<Bytes, Error>;
-    /// As [`Engine::propose`], for a log entry that [`Command`] cannot express.
-    async fn propose_encoded(&self, _command: Bytes, _deadline: Time) -> Result<Bytes, Error> {
-        Err(Error::Protocol("this engine commits only the commands of version 5".to_owned()))
-    }
     /// A linearizable read barrier: confirms that this replica led at some point during the call,
     /// and has applied everything committed before the call.
     async fn barrier(&self, deadline: Time) -> Result<(), Error>;
@@ -34,10 +30,6 @@ pub trait Engine: Send + Sync + 'static {
     fn leading(&self) -> Option<u64>;
     /// Yields whenever an entry is applied or the role changes.
     fn moves(&self) -> BoxStream<'static, ()>;
-    /// The newest version whose commands every replica can apply.
-    fn version(&self) -> wire::Version {
-        wire::VERSIONS.newest
-    }
 }
 
 /// An in-memory table that is always the leader.
@@ -53,19 +45,11 @@ impl Default for InMemory {
 }
 
 #[async_trait]
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Engine for InMemory {
     async fn propose(&self, command: Command, _: Time) -> Result<Bytes, Error> {
         let reply = self.table.lock().handle(command);
         self.applied.send_modify(|applied| *applied += 1);
         Ok(reply.encode().into())
-    }
-
-    async fn propose_encoded(&self, command: Bytes, _: Time) -> Result<Bytes, Error> {
-        let index = replica::Index::ZERO;
-        let reply = replica::StateMachine::apply(&mut *self.table.lock(), index, &command);
-        self.applied.send_modify(|applied| *applied += 1);
-        Ok(reply)
     }
 
     async fn barrier(&self, _: Time) -> Result<(), Error> {
@@ -82,10 +66,6 @@ impl Engine for InMemory {
 
     fn moves(&self) -> BoxStream<'static, ()> {
         self.applied.subscribe().into_changes().boxed()
-    }
-
-    fn version(&self) -> wire::Version {
-        wire::VERSIONS.newest
     }
 }
 
@@ -117,14 +97,11 @@ fn convert_error(error: replica::Error) -> Error {
 }
 
 #[async_trait]
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Engine for Replicated {
     async fn propose(&self, command: Command, deadline: Time) -> Result<Bytes, Error> {
-        self.propose_encoded(command.encode().into(), deadline).await
-    }
-
-    async fn propose_encoded(&self, command: Bytes, deadline: Time) -> Result<Bytes, Error> {
-        self.host.propose(command, deadline).await.map_err(convert_error)
+        let entry = command.encode();
+        Command::decode(&entry).map_err(|error| Error::Protocol(error.to_string()))?;
+        self.host.propose(entry.into(), deadline).await.map_err(convert_error)
     }
 
     async fn barrier(&self, deadline: Time) -> Result<(), Error> {
@@ -146,9 +123,5 @@ impl Engine for Replicated {
         let role = WatchStream::from_changes(self.host.role()).map(|_| ());
         let applied = WatchStream::from_changes(self.host.applied()).map(|_| ());
         futures_util::stream::select(role, applied).boxed()
-    }
-
-    fn version(&self) -> wire::Version {
-        self.host.version()
     }
 }

@@ -6,7 +6,6 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use wire::Version;
 use world::Time;
 
 use super::{Inner, Server, monitoring};
@@ -14,9 +13,6 @@ use crate::{
     protocol::{message::Command, name::SessionId},
     table::Table,
 };
-
-/// The version from which on the log may contain [`Command::ExpireMany`].
-const EXPIRE_MANY_VERSION: Version = Version(5);
 
 /// Removes from `due` the sessions to expire now, and returns them with the overdue recoverers.
 ///
@@ -55,11 +51,8 @@ impl Server {
             postponed.retain(|session| table.is_live(*session));
             plan(table, postponed, |session| leases.is_overdue(session, now, lease))
         });
-        let is_lone = sessions.len() == 1 && overdue.is_empty();
-        if is_lone || self.engine.version() < EXPIRE_MANY_VERSION {
-            for session in sessions {
-                self.spawn_expiry(vec![session], Command::Expire(session));
-            }
+        if let ([session], []) = (&sessions[..], &overdue[..]) {
+            self.spawn_expiry(vec![*session], Command::Expire(*session));
         } else if !sessions.is_empty() {
             self.spawn_expiry(sessions.clone(), Command::ExpireMany { sessions, overdue });
         }

@@ -2,19 +2,15 @@
 
 use std::sync::Arc;
 
-use wire::Version;
 use world::Time;
 
 use super::{Inner, MAX_WAITERS_CHECKED, Server, monitoring};
+use crate::protocol::message::Command;
 use crate::protocol::{
     error::Error,
     forfeiture::{Forfeited, Resume},
     message::Renewal,
-    retention::RetentionCommand,
 };
-
-/// The version from which on the log may contain a resumption or a forfeiture.
-const FORFEITURE_VERSION: Version = Version(7);
 
 /// The reply to a call that is allowed only after a [`Resume`].
 pub(super) fn not_resumed() -> Error {
@@ -29,9 +25,6 @@ impl Server {
         deadline: Time,
     ) -> Result<Forfeited, Error> {
         self.engine.barrier(deadline).await?;
-        if self.engine.version() < FORFEITURE_VERSION {
-            return Err(Error::Protocol("not all coordinators are upgraded".to_owned()));
-        }
         let session = resume.session;
         let ends_silence = self.look(|table| {
             table.forfeiture(session).must_resume()
@@ -49,7 +42,7 @@ impl Server {
                 "silent client resumed its session",
             );
         }
-        self.commit_retention(&RetentionCommand::Resume(resume), deadline).await?;
+        self.commit_retention(Command::Resume(resume), deadline).await?;
         Ok(self.look(|table| table.forfeiture(session).pending().cloned().unwrap_or_default()))
     }
 
@@ -72,8 +65,8 @@ impl Server {
                     ?locks,
                     "taking shared locks from a silent client"
                 );
-                let command = RetentionCommand::Forfeit { session, locks };
-                let committed = server.commit_retention(&command, deadline).await;
+                let command = Command::Forfeit { session, locks };
+                let committed = server.commit_retention(command, deadline).await;
                 let mut inner = server.inner.lock();
                 inner.review.forfeiting.remove(&session);
                 server.flush_events(&mut inner);

@@ -159,7 +159,7 @@ impl Leases {
 
     /// Refuses further renewals of `session`. The current lease runs to its end, because the client
     /// may use its locks until then.
-    pub fn stop_renewing(&mut self, session: SessionId, now: Time) {
+    pub(crate) fn stop_renewing(&mut self, session: SessionId, now: Time) {
         if let Some(lease) = self.0.get_mut(&session).filter(|lease| !lease.expiring) {
             lease.expiring = true;
             if Bug::DoomedAtOnce.is_enabled() {
@@ -169,20 +169,15 @@ impl Leases {
     }
 
     /// Whether `session` renewed after `since` and reported no revocation in progress.
-    pub fn reports_no_revocation(&self, session: SessionId, since: Time) -> bool {
+    pub(crate) fn reports_no_revocation(&self, session: SessionId, since: Time) -> bool {
         self.0
             .get(&session)
             .is_some_and(|lease| lease.renewed > since && lease.renewal.flushing == 0)
     }
 
     /// Whether all of `sessions` have renewed at or after `since`.
-    pub fn all_renewed(&self, sessions: &[SessionId], since: Time) -> bool {
+    pub(crate) fn all_renewed(&self, sessions: &[SessionId], since: Time) -> bool {
         sessions.iter().all(|session| self.0.get(session).is_none_or(|l| l.renewed >= since))
-    }
-
-    /// Fills in the lease time and stats of each row.
-    pub fn fill_rows(&self, rows: &mut [SessionRow], now: Time) {
-        self.fill_rows_with(rows, &Reports::Fresh, now);
     }
 
     pub(crate) fn fill_rows_with(&self, rows: &mut [SessionRow], reports: &Reports, now: Time) {

@@ -1,7 +1,7 @@
 //! Sessions that belong to a node of a secured cluster: opening them, and ending those of a revoked
 //! node.
 
-use wire::{Version, rights::SessionOwner};
+use wire::rights::SessionOwner;
 use world::Time;
 
 use super::Server;
@@ -10,9 +10,6 @@ use crate::protocol::{
     message::{Client, Command, Opened},
     name::SessionId,
 };
-
-/// The version from which on the log may contain [`Command::OpenOwned`].
-const OWNED_SESSIONS_VERSION: Version = Version(5);
 
 impl Server {
     /// Opens and renews no further session of `node`. Its sessions end with their current leases,
@@ -39,14 +36,6 @@ impl Server {
     ) -> Result<Opened, Error> {
         if self.revoked_nodes.lock().contains(&owner.node()) {
             return Err(Error::Denied(format!("node {} is revoked", owner.node())));
-        }
-        if self.engine.version() < OWNED_SESSIONS_VERSION {
-            self.engine.barrier(deadline).await?;
-            tracing::warn!(
-                node = owner.node(),
-                "cannot open a session over TLS until all coordinators are upgraded and running"
-            );
-            return Err(Error::Unreachable);
         }
         self.commit_open(Command::OpenOwned { client, replace, owner }, deadline).await
     }

@@ -10,7 +10,6 @@ use futures_util::StreamExt;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use wire::Version;
 use world::{Time, World};
 
 use super::{Server, engine::Engine};
@@ -24,8 +23,6 @@ use crate::{
     },
 };
 
-/// The version from which on every coordinator delays recoveries for relayed replies.
-const RELAY_VERSION: Version = Version(5);
 /// The most unsent messages for one session.
 const MAX_BACKLOG: usize = 256;
 /// The timeout for confirming that a session has ended.
@@ -216,9 +213,6 @@ impl Server {
         deadline: Time,
     ) -> Result<Relay, Error> {
         self.engine.barrier(deadline).await?;
-        if self.engine.version() < RELAY_VERSION {
-            return Err(Error::Protocol("not all coordinators are upgraded".to_owned()));
-        }
         // `poll_table` ends the streams under the same mutex when the term changes.
         let inner = self.inner.lock();
         if inner.term.is_none() || inner.term != self.engine.leading() {

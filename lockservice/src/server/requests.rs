@@ -22,10 +22,8 @@ use crate::{
         },
         name::{Grant, Mode, Name, SessionId, Span},
         namespace::Namespace,
-        profile::ClassRefusal,
         relay::Relay,
         service::{Events, Reports, Service},
-        session_codec,
         transfer::{Transfer, Transferred},
     },
 };
@@ -83,14 +81,8 @@ impl Server {
 }
 
 #[async_trait]
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Service for Server {
     async fn open(&self, client: Client, replace: bool, deadline: Time) -> Result<Opened, Error> {
-        let profile = client.profile();
-        if self.look(|table| table.has_unfit_recoverer(&profile)) {
-            self.engine.barrier(deadline).await?;
-            return Err(session_codec::encode_refusal(ClassRefusal::Version4IsConnected));
-        }
         self.commit_open(Command::Open { client, replace }, deadline).await
     }
 
@@ -211,10 +203,6 @@ impl Service for Server {
         self.relays.lock().remove(dead);
         monitoring::log_session(dead, client, "dead client was recovered; its locks are free");
         Ok(())
-    }
-
-    async fn sessions(&self, deadline: Time) -> Result<Vec<SessionRow>, Error> {
-        self.list_sessions(Reports::Fresh, deadline).await
     }
 
     async fn list_sessions(

@@ -20,10 +20,10 @@ use std::{
     time::Duration,
 };
 
-use wire::Version;
 use world::Time;
 
 use super::{Inner, MAX_WAITERS_CHECKED, Server, monitoring};
+use crate::protocol::message::Command;
 use crate::{
     bug::Bug,
     protocol::{
@@ -31,13 +31,10 @@ use crate::{
         message::{LockOp, Reply},
         name::{Mode, SessionId, Span},
         namespace::Namespace,
-        retention::RetentionCommand,
     },
     table::Retention,
 };
 
-/// The version from which on the log may contain a [`RetentionCommand`].
-const RETENTION_VERSION: Version = Version(6);
 /// The longest retention. A machine that never returns keeps its journal slot and its deleted files
 /// for this long.
 const MAX_RETENTION: Duration = Duration::from_secs(24 * 3600);
@@ -46,9 +43,9 @@ const MAX_RETENTION: Duration = Duration::from_secs(24 * 3600);
 #[derive(Default)]
 pub(super) struct Review {
     last_run: Option<Time>,
-    /// A [`RetentionCommand::Silence`] is in flight.
+    /// A [`Command::Silence`] is in flight.
     is_committing: bool,
-    /// The sessions for which a [`RetentionCommand::Forfeit`] is in flight.
+    /// The sessions for which a [`Command::Forfeit`] is in flight.
     pub(super) forfeiting: BTreeSet<SessionId>,
     /// The silent sessions that the last review has kept.
     pub(super) kept: BTreeSet<SessionId>,
@@ -62,24 +59,20 @@ impl Server {
         retention: Duration,
         deadline: Time,
     ) -> Result<(), Error> {
-        self.engine.barrier(deadline).await?;
-        if self.engine.version() < RETENTION_VERSION {
-            return Err(Error::Protocol("not all coordinators are upgraded".to_owned()));
-        }
-        let command = RetentionCommand::Retain { session, retention: retention.min(MAX_RETENTION) };
-        self.commit_retention(&command, deadline).await
+        let command = Command::Retain { session, retention: retention.min(MAX_RETENTION) };
+        self.commit_retention(command, deadline).await
     }
 
     pub(super) async fn commit_retention(
         &self,
-        command: &RetentionCommand,
+        command: Command,
         deadline: Time,
     ) -> Result<(), Error> {
-        let reply = self.engine.propose_encoded(command.encode().into(), deadline).await?;
+        let reply = self.engine.propose(command, deadline).await?;
         match Reply::decode(&reply) {
             Ok(Reply::Done) => Ok(()),
             Ok(Reply::Expired) => Err(Error::Expired),
-            other => Err(Error::Protocol(format!("unexpected reply to {command:?}: {other:?}"))),
+            other => Err(Error::Protocol(format!("unexpected reply: {other:?}"))),
         }
     }
 
@@ -291,9 +284,8 @@ impl Server {
         inner.review.is_committing = true;
         let (server, deadline) = (Arc::clone(self), now + self.config.lease);
         self.world.spawn("lock-silence", async move {
-            let command =
-                RetentionCommand::Silence { silent: silent.clone(), resumed: resumed.clone() };
-            if server.commit_retention(&command, deadline).await.is_ok() {
+            let command = Command::Silence { silent: silent.clone(), resumed: resumed.clone() };
+            if server.commit_retention(command, deadline).await.is_ok() {
                 for (sessions, event) in [
                     (silent, "client is silent; keeping its locks until they are needed"),
                     (resumed, "silent client resumed its session"),

@@ -116,7 +116,8 @@ async fn flushing_holder_is_fenced_after_timeout() {
     assert_eq!(fixture.take_events().await, [], "the lease is still valid");
     let _ = fixture.advance(LEASE + Duration::from_secs(2), 1).await;
     assert!(fixture.take_events().await.contains(&Event::Ended), "the holder is notified");
-    let rows = fixture.server.sessions(later(&fixture.clock)).await.unwrap();
+    let rows =
+        fixture.server.list_sessions(crate::Reports::Fresh, later(&fixture.clock)).await.unwrap();
     assert!(!rows.iter().any(|row| row.session == fixture.holder && row.live));
     assert!(rows.iter().any(|row| row.session == fixture.waiter && row.live));
 }

@@ -1,17 +1,14 @@
 //! Commits transfers of locks.
 
-use wire::Version;
 use world::Time;
 
 use super::Server;
+use crate::protocol::message::Command;
 use crate::protocol::{
     error::Error,
     message::Reply,
     transfer::{Transfer, Transferred},
 };
-
-/// The version from which on the log may contain a [`Transfer`].
-const TRANSFER_VERSION: Version = Version(6);
 
 impl Server {
     /// See [`crate::Service::transfer`].
@@ -20,15 +17,10 @@ impl Server {
         transfer: &Transfer,
         deadline: Time,
     ) -> Result<Transferred, Error> {
-        let is_upgraded = || self.engine.version() >= TRANSFER_VERSION;
-        if transfer.dry_run || !is_upgraded() {
+        if transfer.dry_run {
             self.engine.barrier(deadline).await?;
-        }
-        if !is_upgraded() {
-            return Err(Error::Protocol("not all coordinators are upgraded".to_owned()));
-        }
-        if !transfer.dry_run {
-            let reply = self.engine.propose_encoded(transfer.encode().into(), deadline).await?;
+        } else {
+            let reply = self.engine.propose(Command::Transfer(transfer.clone()), deadline).await?;
             self.flush_events(&mut self.inner.lock());
             check(&Reply::decode(&reply).map_err(|error| Error::Protocol(error.to_string()))?)?;
         }

@@ -125,7 +125,6 @@ mod tests {
     use crate::protocol::{
         message::{Acquire, Client, Command, Kind, LockOp, Seq, Ticket},
         name::Name,
-        retention::RetentionCommand,
     };
 
     #[test]
@@ -154,9 +153,9 @@ mod tests {
         });
         table.handle(Command::Batch { session, seq: Seq(1), asks: asks.into() });
         let forfeitable = Span::new(Name(0), Name(10)).unwrap();
-        let resume = |seen| RetentionCommand::Resume(Resume { session, forfeitable, seen });
-        let silence = || RetentionCommand::Silence { silent: vec![session], resumed: Vec::new() };
-        let forfeit = |revision, span| RetentionCommand::Forfeit {
+        let resume = |seen| Command::Resume(Resume { session, forfeitable, seen });
+        let silence = || Command::Silence { silent: vec![session], resumed: Vec::new() };
+        let forfeit = |revision, span| Command::Forfeit {
             session,
             locks: Forfeited { revision, spans: vec![span] },
         };
@@ -177,7 +176,7 @@ mod tests {
             (resume(5), 2, true),
             (resume(6), 2, false),
         ] {
-            table.handle_retention(RetentionCommand::decode(&command.encode()).unwrap());
+            table.handle(Command::decode(&command.encode()).unwrap());
             table = Table::load(&table.save()).unwrap();
             let found = (table.held_by(session).len(), table.forfeiture(session).must_resume());
             assert_eq!(found, (held, must_resume), "{command:?}");

@@ -91,7 +91,7 @@ impl Table {
 
     /// Whether the home shard has yet to announce `session` to this shard.
     #[must_use]
-    pub fn is_unannounced(&self, session: SessionId) -> bool {
+    pub(crate) fn is_unannounced(&self, session: SessionId) -> bool {
         self.shard() != Shard::HOME && session.0 > self.next_session
     }
 
@@ -286,7 +286,7 @@ impl Table {
     /// Returns a dead session's locks on this shard, or `None` until the shard knows that it is
     /// dead.
     #[must_use]
-    pub fn locks_to_recover(&self, session: SessionId) -> Option<LocksToRecover> {
+    pub(crate) fn locks_to_recover(&self, session: SessionId) -> Option<LocksToRecover> {
         if self.is_live(session) || self.is_unannounced(session) {
             return None;
         }
@@ -320,7 +320,7 @@ impl Table {
 
     /// Builds the update for a shard that knows the sessions up to `after`.
     #[must_use]
-    pub fn session_update(&self, after: SessionId) -> SessionUpdate {
+    pub(crate) fn session_update(&self, after: SessionId) -> SessionUpdate {
         let mut update = SessionUpdate {
             after,
             until: SessionId(self.next_session),

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 impl Table {
     /// The maximum number of rows of each kind that [`Table::list_locks`] returns.
-    pub const MAX_LISTED_ROWS: usize = 10_000;
+    pub(crate) const MAX_LISTED_ROWS: usize = 10_000;
 
     /// The client that opened `session`.
     pub(crate) fn client(&self, session: SessionId) -> Option<&Client> {

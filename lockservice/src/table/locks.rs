@@ -452,7 +452,7 @@ impl Table {
     /// Returns the live sessions that have blocked a waiter since `mark`: both the grant and the
     /// waiter predate the mark. Examines at most `limit` waiters.
     #[must_use]
-    pub fn unresponsive_holders(&self, mark: Mark, limit: usize) -> BTreeSet<SessionId> {
+    pub(crate) fn unresponsive_holders(&self, mark: Mark, limit: usize) -> BTreeSet<SessionId> {
         let mut found = BTreeSet::new();
         for waiter in self.queue.before(mark.waiter).take(limit) {
             // A holder cannot release locks of a group in transit.

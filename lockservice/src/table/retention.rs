@@ -12,7 +12,6 @@ use super::{Session, State, Table};
 use crate::protocol::{
     message::{Acquire, LockOp, Reply},
     name::SessionId,
-    retention::RetentionCommand,
 };
 
 /// The replicated part of a session's retention.
@@ -34,24 +33,20 @@ impl Session {
 }
 
 impl Table {
-    pub(crate) fn handle_retention(&mut self, command: RetentionCommand) -> Reply {
-        match command {
-            RetentionCommand::Retain { session, retention } => {
-                let row = self.sessions.get_mut(&session).filter(|row| row.state == State::Live);
-                let Some(row) = row else { return Reply::Expired };
-                row.retention.duration = retention;
+    pub(super) fn retain(&mut self, session: SessionId, retention: Duration) -> Reply {
+        let row = self.sessions.get_mut(&session).filter(|row| row.state == State::Live);
+        let Some(row) = row else { return Reply::Expired };
+        row.retention.duration = retention;
+        Reply::Done
+    }
+
+    pub(super) fn record_silence(&mut self, silent: &[SessionId], resumed: &[SessionId]) -> Reply {
+        for (sessions, is_silent) in [(silent, true), (resumed, false)] {
+            for session in sessions {
+                self.sessions.entry(*session).and_modify(|row| row.set_silent(is_silent));
             }
-            RetentionCommand::Silence { silent, resumed } => {
-                for (sessions, is_silent) in [(silent, true), (resumed, false)] {
-                    for session in sessions {
-                        self.sessions.entry(session).and_modify(|row| row.set_silent(is_silent));
-                    }
-                }
-                self.assign_recoverers();
-            }
-            RetentionCommand::Resume(resume) => return self.resume(resume),
-            RetentionCommand::Forfeit { session, locks } => self.forfeit(session, locks),
         }
+        self.assign_recoverers();
         Reply::Done
     }
 

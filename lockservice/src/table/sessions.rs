@@ -15,7 +15,6 @@ use crate::{
         message::{Client, Event, Kind, Reply},
         name::{Grant, SessionId, Span},
         namespace::Namespace,
-        profile::Profile,
     },
 };
 
@@ -84,14 +83,6 @@ impl Table {
     pub(crate) fn recoverers(&self) -> impl Iterator<Item = (SessionId, Namespace)> {
         let able = self.sessions.iter().filter(|(_, row)| row.is_recoverer());
         able.map(|(session, row)| (*session, row.profile.namespace()))
-    }
-
-    /// Whether the namespace of `profile` has a recoverer that its recovery class excludes.
-    pub(crate) fn has_unfit_recoverer(&self, profile: &Profile) -> bool {
-        self.sessions.values().any(|it| {
-            let is_unfit = it.client.able && !it.profile.can_recover(profile);
-            is_unfit && it.state == State::Live && it.profile.namespace() == profile.namespace()
-        })
     }
 
     /// Completes a recovery. `seen` is at least every grant number of `dead` on any shard.
@@ -247,12 +238,13 @@ mod tests {
     use super::*;
     use crate::protocol::{
         message::{Command, Kind},
-        profile::RecoveryClass::{Restricted, Unrestricted},
         session_codec::encode_nonce,
     };
+    use crate::table::sessions::tests::proto;
 
     #[test]
     fn version_4_does_not_recover_a_restricted_session() {
+        const UNRESTRICTED: u64 = 0x9d_51a4 << 40;
         let mut table = Table::new();
         let open = |table: &mut Table, nonce| {
             let (owner, host) = (String::new(), String::new());
@@ -267,11 +259,22 @@ mod tests {
             table.recoveries_of(by).into_iter().filter_map(dead).collect()
         };
         let [old, restricted, plain] =
-            [7, encode_nonce(0, Restricted), encode_nonce(0, Unrestricted)]
-                .map(|it| open(&mut table, it));
+            [7, encode_nonce(0), UNRESTRICTED].map(|it| open(&mut table, it));
         table.mark_dead(plain);
         table.mark_dead(restricted);
-        let new = open(&mut table, encode_nonce(u64::MAX, Unrestricted));
+        let new = open(&mut table, UNRESTRICTED + 1);
         assert_eq!([recoveries(&table, old), recoveries(&table, new)], [[plain], [restricted]]);
+    }
+
+    #[test]
+    fn unknown_command_is_not_skipped_and_an_invalid_one_is_refused() {
+        let apply = |entry: &[u8]| {
+            replica::StateMachine::apply(&mut Table::new(), replica::Index(1), entry).ok()
+        };
+        // Field 1000, with the number 1.
+        assert_eq!(apply(&[0xc0, 0x3e, 1]), None);
+        let open = proto::command::Command::Open(proto::Open::default());
+        let entry = prost::Message::encode_to_vec(&proto::Command { command: Some(open) });
+        assert_eq!(apply(&entry), Some(Reply::Malformed.encode().into()));
     }
 }

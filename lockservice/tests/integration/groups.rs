@@ -210,7 +210,10 @@ async fn clerks_follow_groups_over_a_socket() {
     assert_eq!(shards, 2);
     let spans: u64 = rows.iter().map(|(_, load)| load.spans).sum();
     assert_eq!(spans, u64::from(SEGMENTS));
-    let sessions = lockservice::shards::sessions(service, deadline).await.unwrap();
+    let sessions =
+        lockservice::shards::list_sessions(service, lockservice::Reports::Fresh, deadline)
+            .await
+            .unwrap();
     let held: Vec<u64> = sessions.iter().map(|row| row.spans).collect();
     assert_eq!(held, [0, u64::from(SEGMENTS)]);
     a.close().await.unwrap();

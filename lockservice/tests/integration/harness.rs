@@ -116,7 +116,7 @@ impl Cluster {
         let address = Address::Unix(self.dir.path().join("lock.sock"));
         let server = &self.nodes[0].server;
         let serving = wire::Server::new(&self.world, me)
-            .service(adapter(&self.world, Arc::clone(server) as _))
+            .service(adapter(&self.world, Arc::clone(server) as _, Arc::new(|_| None)))
             .service(registry::adapter(&self.world, Arc::clone(server) as _))
             .serve(&address)
             .await

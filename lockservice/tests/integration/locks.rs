@@ -94,7 +94,7 @@ async fn locks_work_over_a_socket() {
     assert_eq!(recorder.0.lock().len(), 100);
     a.report("{\"x\":1}".to_owned());
     let deadline = cluster.world.clock.now() + DEADLINE;
-    let rows = remote().sessions(deadline).await.unwrap();
+    let rows = remote().list_sessions(Reports::Fresh, deadline).await.unwrap();
     assert_eq!((rows.len(), rows[0].report.as_str()), (2, "{\"x\":1}"));
     assert!(rows[0].lease_left > lease / 2, "{:?}", rows[0].lease_left);
     a.report("{\"x\":2}".to_owned());

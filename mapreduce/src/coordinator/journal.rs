@@ -20,22 +20,16 @@ use crate::{
     bug::Bug,
     data::{counters::Counters, files::Files, input::plan::Split},
     error::Error,
-    protocol::{
-        election::Term,
-        spec::encoding::{SHARING_VERSION, encoded_version},
-    },
+    protocol::{election::Term, spec::encoding::encoded_version},
 };
 
 /// The journal version. Increase it when the entry format or the state machine's behaviour changes.
 const VERSION: u32 = 7;
-/// The version written for a job that workers before [`SHARING_VERSION`] may take over. It has
-/// [`Rules::Version6`].
+/// The version of a job whose spec is older than [`SHARING_SPEC`]. It has [`Rules::Version6`].
 const UNSHARED_VERSION: u32 = 6;
-/// The version written for a job that version 4 workers may run, so that they can be its standbys.
-/// It differs from version 6 only in the encoding of the spec.
-const BARE_SPEC_VERSION: u32 = 5;
-/// The oldest readable version. Such a job is resumed only if its replay matches the digests.
-const MIN_VERSION: u32 = 3;
+const SHARING_SPEC: u32 = 9;
+/// The version of the first release. It differs from version 6 only in the encoding of the spec.
+const MIN_VERSION: u32 = 5;
 const HEADER_BYTES: usize = 8;
 /// Maximum entry size. A larger length in a header means corruption.
 const MAX_ENTRY_BYTES: usize = 1 << 30;
@@ -62,11 +56,8 @@ pub(crate) struct Begin {
 
 impl Begin {
     pub(crate) fn new(job: u64, spec: Vec<u8>, splits: Vec<Split>, workers: Vec<String>) -> Self {
-        let version = match encoded_version(&spec) {
-            0 => BARE_SPEC_VERSION,
-            1..SHARING_VERSION => UNSHARED_VERSION,
-            _ => VERSION,
-        };
+        let version =
+            if encoded_version(&spec) < SHARING_SPEC { UNSHARED_VERSION } else { VERSION };
         Self { version, job, spec, splits, workers, discovers: false }
     }
 
@@ -82,11 +73,6 @@ impl Begin {
         }
         let supported = format!("this release reads {MIN_VERSION} to {VERSION}");
         Err(Error::Release(format!("the journal has version {}; {supported}", self.version)))
-    }
-
-    /// Whether this release writes the journal's version, in which case replay must match exactly.
-    pub(crate) fn is_current_version(&self) -> bool {
-        (BARE_SPEC_VERSION..=VERSION).contains(&self.version)
     }
 }
 
@@ -454,7 +440,7 @@ mod tests {
             entries().iter().map(|entry| serde_json::to_string(entry).unwrap()).collect();
         let expected = [
             concat!(
-                r#"{"Begin":{"version":5,"job":9,"spec":[123,125],"splits":[],"workers":["w"],"#,
+                r#"{"Begin":{"version":6,"job":9,"spec":[123,125],"splits":[],"workers":["w"],"#,
                 r#""discovers":false}}"#,
             ),
             r#"{"Continued":{"after":3,"length":99}}"#,

@@ -60,7 +60,7 @@ pub(crate) async fn is_complete(files: &dyn Files, output: &str) -> Result<bool,
     Ok(files.stat(&success(output)).await?.is_some())
 }
 
-/// Creates the ownership marker for a job started by an older release, which had no markers.
+/// Creates the ownership marker of a job that resumes without one.
 pub(super) async fn ensure_marker(files: &dyn Files, output: &str, job: u64) -> Result<(), Error> {
     let failed = |error| Error::files(format!("resuming the job in {output}"), error);
     if is_owned_by(files, output, job).await.map_err(failed)? {

@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use fs::{FileError, Fs, InodeNo, Kind, View, escaped_path, path};
+use fs::{Fs, InodeNo, Kind, View, escaped_path, path};
 
 pub use fs::permissions::User;
 
@@ -158,7 +158,7 @@ impl Files for Fs {
         let view = View::unchecked(self, user.caller());
         let (parent, name) = view.place(&escaped_path(path)).await?.into_name();
         match view.create(&parent, &name, 0o644).await {
-            Err(FileError::Fs(fs::Error::Exists)) => {
+            Err(fs::Error::Exists) => {
                 let existing = parent.child(&name).await?.ok_or(fs::Error::NotFound)?;
                 self.open(existing.ino(), true).await?;
                 Ok(existing.ino())

@@ -206,7 +206,6 @@ impl Election for VolumeElection {
                 continue;
             }
             let found = self.registry.get(&node).await.map_err(|error| failed(&error))?;
-            // Nodes created by older releases have no output path.
             let output = found.and_then(|node| String::from_utf8(node.data.to_vec()).ok());
             let output = output.filter(|output| !output.is_empty());
             orphans.extend(output.map(|output| Orphan { job, output }));

@@ -109,20 +109,12 @@ struct RawOptions {
 const HADOOP_PREFIXES: [&str; 8] =
     ["mapreduce.", "mapred.", "stream.", "dfs.", "fs.", "io.", "yarn.", "ipc."];
 
-/// Parses a streaming command line.
+/// Parses a streaming command line. The job ships the scripts that its commands run, as in
+/// `python3 map.py`. `is_file` tells whether a path is a regular file that the submitter can read.
 ///
 /// # Errors
 /// [`Error::Spec`] with the problem and the usage text.
-pub fn parse(arguments: &[String]) -> Result<Options, Error> {
-    parse_with_scripts(arguments, &|_| false)
-}
-
-/// Like [`crate::streaming_options`], and also ships the scripts that the commands run, as in `python3 map.py`. `is_file`
-/// tells whether a path is a regular file that the submitter can read.
-///
-/// # Errors
-/// As there.
-pub fn parse_with_scripts(arguments: &[String], is_file: IsFile<'_>) -> Result<Options, Error> {
+pub fn parse(arguments: &[String], is_file: IsFile<'_>) -> Result<Options, Error> {
     RawOptions::parse(arguments)?.expand_properties()?.options(is_file)
 }
 
@@ -318,11 +310,7 @@ impl RawOptions {
             properties: self.properties.clone(),
             ..JobSpec::default()
         };
-        let mut spec = self.apply_formats(spec)?;
-        // An older worker would exchange text with the programs.
-        if !encodings.is_text() {
-            spec.exclude_version_4_workers();
-        }
+        let spec = self.apply_formats(spec)?;
         let page = self.page.as_deref().map(str::parse).transpose();
         let page = page.map_err(|_| usage("--page needs a port number"))?;
         let ignored = self.ignored();

@@ -112,13 +112,10 @@ pub struct JobSpec {
     /// Maximum records skipped per split. A record is skipped after two attempts fail on it. With
     /// 0, a bad record fails the job.
     pub skip: u32,
-    /// Like `skip`, for the key groups of a partition. Absent in specs from older releases.
-    #[serde(default)]
+    /// Like `skip`, for the key groups of a partition.
     pub skip_groups: u32,
     /// A native function fails if it does not return, read, write or count for this long. Zero
-    /// disables the timeout. Streaming programs have their own. Absent in specs from older
-    /// releases.
-    #[serde(default = "default_timeout")]
+    /// disables the timeout. Streaming programs have their own.
     pub timeout: Duration,
     /// Reduces start fetching once this percentage of maps is done and no map is waiting for a
     /// worker. Above 100, reduces start after all maps.
@@ -135,8 +132,7 @@ pub struct JobSpec {
     pub compress: bool,
     /// Length of the input paths' common parent directory. Set by the coordinator during planning.
     pub named_from: usize,
-    /// The submitting user. Absent in specs from older releases, whose jobs run as root.
-    #[serde(default)]
+    /// The submitting user.
     pub user: User,
     /// Job properties, which streaming programs receive as environment variables.
     pub properties: BTreeMap<String, String>,
@@ -247,7 +243,7 @@ mod tests {
             ("-Dmapred.map.tasks.speculative.execution=true", [true, false]),
         ] {
             let words = ["-input", "/a", "-output", "/b", option].map(str::to_owned);
-            let spec = crate::streaming_options(&words).unwrap().spec;
+            let spec = crate::streaming_options(&words, &|_| false).unwrap().spec;
             assert_eq!(["map", "reduce"].map(|kind| spec.allows_lone_backup(kind)), expected);
         }
     }

@@ -107,12 +107,6 @@ pub struct Streaming {
 }
 
 impl Streaming {
-    /// Whether the job has an option that workers before spec version 9 would ignore.
-    pub(crate) fn has_version_9_options(&self) -> bool {
-        self.is_strict_shell
-            || matches!(self.input_class, InputClass::CombineText | InputClass::Csv)
-    }
-
     /// The commands of the mapper, the combiner and the reducer.
     pub(crate) fn commands(&self) -> impl Iterator<Item = &CommandLine> {
         [&self.mapper, &self.combiner, &self.reducer].into_iter().flatten()

@@ -34,7 +34,7 @@ impl Submitter {
         for split in splits {
             add(b's', &[]);
             for piece in &split.pieces {
-                // Older releases drop the version, and must compute the same digest.
+                // The digest is stored, and earlier jobs have pieces without a version.
                 add(b'p', &Piece { version: None, ..piece.clone() }.encode_to_vec());
             }
         }
@@ -45,7 +45,7 @@ impl Submitter {
         serde_json::to_vec(self).unwrap_or_default()
     }
 
-    /// `None` for the empty field in the pings of older releases, and for invalid bytes.
+    /// `None` for invalid bytes.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         serde_json::from_slice(bytes).ok()
     }

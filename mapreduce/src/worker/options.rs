@@ -7,7 +7,7 @@ use world::UserIds;
 /// Lists the mount points of the worker's volume on the worker's machine. May block.
 type MountLister = dyn Fn() -> Vec<PathBuf> + Send + Sync;
 
-/// Settings for [`crate::Worker::open_with`]. The default suits a cluster without authentication.
+/// Settings for [`crate::Worker::open`]. The default suits a cluster without authentication.
 #[derive(Clone, Default)]
 pub struct WorkerOptions {
     pub(crate) is_secured: bool,

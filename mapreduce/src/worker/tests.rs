@@ -39,7 +39,7 @@ async fn worker(world: World, dir: &std::path::Path) -> (World, Arc<Worker>, Vec
     let place = WorkerAddress("w".to_owned());
     let (programs, dir) = (JobRegistry::builtin(), dir.to_owned());
     let config = Config { place, dir, slots: 1, memory: 1 << 20, programs };
-    let worker = Worker::open(&world, &cluster, config).await.unwrap();
+    let worker = Worker::open(&world, &cluster, config, Default::default()).await.unwrap();
     let mut sources = Vec::new();
     for map in 0..MAPS {
         let mut writer = worker.store.writer(JOB, false).unwrap();

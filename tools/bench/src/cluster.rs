@@ -31,8 +31,6 @@ use crate::{
 
 /// The number of lines of each server's log that a failed start shows.
 const LOG_LINES: usize = 3;
-/// The exit code of `plumeria` for an unknown command.
-const USAGE_ERROR: i32 = 2;
 /// How long the daemon of a peer may take to exit after its unmount, before it is killed.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -146,12 +144,7 @@ impl Cluster {
         let _root = user::root()?;
         if let Backend::Plumeria(program) = &self.backend {
             let output = Command::new(program).arg("sync").arg(self.mounted()).output()?;
-            if output.status.code() == Some(USAGE_ERROR) {
-                // Release 0.1.0 has no `sync` command, and writes everything back only at unmount.
-                let mut umount = Command::new(program);
-                run_checked(umount.arg("umount").arg(self.mounted()).stdout(Stdio::null()))?;
-                self.start_daemon(&self.network.clients()[0], "mnt", "")?;
-            } else if !output.status.success() {
+            if !output.status.success() {
                 bail!("plumeria sync: {}", String::from_utf8_lossy(&output.stderr));
             }
         }

@@ -81,7 +81,7 @@ pub(crate) struct CompareOptions {
     /// Add a column for another `plumeria` binary, such as the last release.
     #[arg(long, value_name = "PROGRAM")]
     baseline: Option<PathBuf>,
-    /// Run Plumeria without TLS, which release 0.1.0 lacks.
+    /// Run Plumeria without TLS.
     #[arg(long)]
     no_tls: bool,
     /// Leave out these file systems, separated by commas.

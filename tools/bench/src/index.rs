@@ -18,7 +18,8 @@ use blockstore::{
     map::{MapClient, MapConfig, MapServer},
     protocol::{
         bulk::ConnectionPool,
-        message::{Change, Dial, Write},
+        message::{Change, Write},
+        service::Dial,
     },
     server::{Server, ServerConfig},
     snapshot::Command,
@@ -87,7 +88,7 @@ async fn measure(dir: &Path, bytes: u64) -> Result<Value> {
         let (own, mut config) =
             (world.clone(), EngineConfig::new(dir.join("server"), CLUSTER, SERVER));
         config.dirty_limit = dirty_limit.unwrap_or(config.dirty_limit);
-        world.blocking(move || Engine::open(&own, config)).await.map(Arc::new)
+        world.blocking(move || Engine::open(&own, config, &Default::default())).await.map(Arc::new)
     };
     let serve = async |engine: &Arc<Engine>| {
         let config = ServerConfig::new(SERVER, Address::Unix("/nowhere".into()));

@@ -90,13 +90,13 @@ impl Image for LedgerImage {
 }
 
 impl StateMachine for Ledger {
-    fn apply(&mut self, _: Index, command: &[u8]) -> Bytes {
+    fn apply(&mut self, _: Index, command: &[u8]) -> Result<Bytes, replica::UnknownCommand> {
         self.last.extend_from_slice(command);
         if self.last.len() >= CHUNK_COMMANDS * COMMAND_LEN {
             self.full.push(Arc::new(std::mem::take(&mut self.last)));
         }
         self.count += 1;
-        Bytes::new()
+        Ok(Bytes::new())
     }
 
     fn checkpoint(&self) -> Box<dyn Image> {

@@ -7,6 +7,7 @@ mod cycles;
 mod dependencies;
 mod determinism;
 mod elapsed_time;
+mod gates;
 mod job_dependencies;
 mod paired_lets;
 mod procfs;
@@ -43,6 +44,7 @@ pub(crate) fn check(root: &Path) -> Result<()> {
             _ => {}
         }
     }
+    findings.extend(gates::check(&sources)?);
     findings.extend(paired_lets::check(root, &sources)?);
     for member in &members {
         findings.extend(cycles::check(member, &sources)?);

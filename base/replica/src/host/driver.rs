@@ -295,6 +295,7 @@ impl<M: StateMachine> Shared<M> {
         if role == (raft::Role::Leader { ready: false }) {
             let applied = LogTime(self.log_time.load(Ordering::Relaxed));
             core.log_time_base = (applied, self.world.clock.now());
+            self.queue_least_upgrade();
         }
         match role {
             raft::Role::Follower { leader } => Role::Follower { leader: leader.map(node) },

@@ -55,7 +55,7 @@ impl<M> ReplicatedState<M> {
             machine,
             sessions: Sessions::default(),
             addresses: BTreeMap::new(),
-            version: versions.oldest,
+            version: versions.of_files().oldest,
             versions,
             configuration: Arc::new(configuration),
             applied: Position::default(),
@@ -114,20 +114,25 @@ impl<M: StateMachine> ReplicatedState<M> {
         };
         self.bytes += command.len();
         let index = entry.index;
-        let command = Command::decode(command).ok_or_else(|| {
+        let unknown = || {
             Error::Refused(format!(
-                "entry {index} was written by another release: run that release"
+                "entry {index} of the log is of an unknown kind: run the release that wrote it"
             ))
-        })?;
+        };
+        let command = Command::decode(command).ok_or_else(unknown)?;
         let Self { machine, sessions, .. } = self;
-        Ok(Some(match command {
-            Command::Plain(command) => Ok(machine.apply(index, &command)),
+        let mut is_known = true;
+        let mut apply = |command: &[u8]| {
+            machine.apply(index, command).inspect_err(|_| is_known = false).unwrap_or_default()
+        };
+        let outcome = match command {
+            Command::Plain(command) => Ok(apply(&command)),
             Command::Enrol(stamp) => {
                 let client = sessions.enrol(index, stamp);
                 Ok(Bytes::copy_from_slice(&client.0.to_le_bytes()))
             }
             Command::Call(stamp, caller, command) => {
-                sessions.call(index, stamp, caller, || machine.apply(index, &command))
+                sessions.call(index, stamp, caller, || apply(&command))
             }
             Command::SetAddresses(addresses) => {
                 self.addresses = addresses;
@@ -137,7 +142,8 @@ impl<M: StateMachine> ReplicatedState<M> {
                 self.upgrade(version).map_err(Error::Refused)?;
                 Ok(Bytes::new())
             }
-        }))
+        };
+        if is_known { Ok(Some(outcome)) } else { Err(unknown()) }
     }
 
     /// Captures the state, and returns a function that encodes it as a checkpoint.

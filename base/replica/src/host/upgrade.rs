@@ -4,12 +4,16 @@
 //! version. The leader polls the members, and then proposes an upgrade command. Entries after that
 //! command may use the new version. A member of an older release that returns later stops at the
 //! command, with an error.
+//!
+//! A group that is older than the previous release reaches that release's version at once, because
+//! no older process can connect.
 
 use std::{
-    sync::{Arc, Weak},
+    sync::{Arc, Weak, atomic::Ordering},
     time::Duration,
 };
 
+use tokio::sync::oneshot;
 use wire::Version;
 use world::World;
 
@@ -46,6 +50,15 @@ pub(crate) async fn run<M: StateMachine>(world: World, shared: Weak<Shared<M>>) 
 }
 
 impl<M: StateMachine> Shared<M> {
+    /// Call this when the node becomes the leader, with the node locked. The upgrade then precedes all of
+    /// this leader's commands, even while a member is down.
+    pub(super) fn queue_least_upgrade(&self) {
+        let oldest = self.runtime.owner().versions.oldest;
+        if self.version.load(Ordering::Relaxed) < oldest.0 {
+            self.requests.lock().others.insert(0, Request::Upgrade(oldest, oneshot::channel().0));
+        }
+    }
+
     /// Returns the newest version that all members support, or `None` if one does not reply.
     async fn common_version(self: &Arc<Self>) -> Option<Version> {
         let status = self.status();

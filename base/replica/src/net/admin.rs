@@ -48,9 +48,9 @@ pub async fn fetch_status(
 pub struct NodeReport {
     /// The state of each group.
     pub groups: Vec<GroupReport>,
-    /// The addresses of the node and its peers, former ones included. Empty for version 4.
+    /// The addresses of the node and its peers, former ones included.
     pub peers: BTreeMap<NodeId, String>,
-    /// The argument for [`StatusClient::wait_for_change`]. Zero for version 4, which cannot wait.
+    /// The argument for [`StatusClient::wait_for_change`].
     pub generation: u64,
     /// See [`crate::Mesh::publish_settings`].
     pub settings: String,

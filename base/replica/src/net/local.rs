@@ -70,7 +70,6 @@ pub struct LocalTransport {
     me: NodeId,
 }
 
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Transport for LocalTransport {
     fn send(&self, group: GroupId, to: NodeId, message: Message) {
         {

@@ -149,7 +149,6 @@ impl Mesh {
     }
 }
 
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl Transport for Mesh {
     fn send(&self, group: GroupId, to: NodeId, message: Message) {
         if let Some(peer) = self.peers.lock().get(&to) {

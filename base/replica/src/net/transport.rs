@@ -56,10 +56,8 @@ pub trait Transport: Send + Sync {
     ) -> BoxFuture<'static, Option<Status>>;
 
     /// Sets the address of a node.
-    fn learn(&self, _node: NodeId, _address: &str) {}
+    fn learn(&self, node: NodeId, address: &str);
 
     /// Returns the known addresses, including this node's.
-    fn addresses(&self) -> BTreeMap<NodeId, String> {
-        BTreeMap::new()
-    }
+    fn addresses(&self) -> BTreeMap<NodeId, String>;
 }

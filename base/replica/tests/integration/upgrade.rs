@@ -89,3 +89,34 @@ async fn upgrade(mut cluster: Cluster) {
 async fn group_upgrades_with_its_last_member() {
     upgrade(Cluster::empty(SIZE)).await;
 }
+
+#[virtual_time(threads)]
+#[test]
+async fn old_group_reaches_the_previous_version_while_a_member_is_down() {
+    let mut cluster = Cluster::empty(SIZE);
+    let old = Version(VERSIONS.oldest.0 - 1);
+    cluster.versions = wire::Versions { oldest: old, newest: old };
+    cluster.start_all().await;
+    cluster.add(1).await;
+    assert_eq!(cluster.host(cluster.leader().await).version(), old);
+    for node in std::mem::take(&mut cluster.nodes).into_values() {
+        node.host.stop().await;
+    }
+    cluster.versions = VERSIONS;
+    for node in [1, 2].map(NodeId) {
+        cluster.start(node).await.unwrap();
+    }
+    assert_eq!(cluster.add(1).await, 2);
+    assert_eq!(cluster.host(cluster.leader().await).version(), VERSIONS.oldest);
+}
+
+#[virtual_time(threads)]
+#[test]
+async fn entry_of_an_unknown_kind_stops_the_state_machine() {
+    let cluster = Cluster::local(1).await;
+    let host = cluster.host(cluster.leader().await);
+    host.propose("?".into(), cluster.deadline()).await.unwrap_err();
+    world::testing::eventually("the host stops", async || host.status().stopped.is_some()).await;
+    let reason = host.status().stopped.unwrap();
+    assert!(reason.contains("unknown kind"), "{reason}");
+}

@@ -116,19 +116,6 @@ impl Client {
         self.send(request, (deadline, Limit::AllTime), false).await
     }
 
-    /// As [`Client::call`], for a request whose head holds checksums of its body that the service
-    /// verifies. The transport then adds no checksum of the body.
-    ///
-    /// # Errors
-    /// As for [`Client::call`].
-    pub async fn call_checksummed(
-        &self,
-        request: Message,
-        deadline: Time,
-    ) -> Result<Message, Error> {
-        self.send(request, (deadline, Limit::AllTime), true).await
-    }
-
     pub(crate) async fn send(
         &self,
         request: Message,
@@ -155,9 +142,9 @@ impl Client {
                 Some(connection) => connection,
                 None => world.until(deadline, self.connect()).await.map_err(timed_out)??,
             };
-            let (frame, version) = (FrameType::Request, connection.writer.version());
+            let frame = FrameType::Request;
             let header = if is_checksummed {
-                Header::for_checksummed((frame, version), 0, milliseconds, &request)?
+                Header::without_body_crc(frame, 0, milliseconds, &request)?
             } else {
                 Header::for_message(frame, 0, milliseconds, &request)?
             };
@@ -226,7 +213,8 @@ impl Client {
         connected.await.unwrap_or_else(stopped)
     }
 
-    /// As [`Client::call`] or [`Client::call_checksummed`]. The time in which the connection moves bytes,
+    /// As [`Client::call`]. With `is_checksummed`, the head has checksums of the body, which the
+    /// service verifies, and the frame has none. The time in which the connection moves bytes,
     /// or answers earlier calls, does not count towards `deadline`.
     ///
     /// # Errors

@@ -33,7 +33,7 @@ pub struct Extended<S, E> {
 }
 
 #[async_trait]
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
+#[deny(clippy::missing_trait_methods, reason = "the defaults suit only test doubles")]
 impl<S: Service, E: Extension> Service for Extended<S, E> {
     async fn call(&self, peer: Identity, request: Message) -> Message {
         if request.kind == E::KIND {

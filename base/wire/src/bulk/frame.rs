@@ -10,7 +10,7 @@
 //! 64 head, then body
 //! ```
 //! All integers are little-endian. Handshake frames always have version 1. Later frames have the
-//! negotiated version. From version 5 on, flag 1 means that the body has no CRC, because the head
+//! negotiated version. Flag 1 means that the body has no CRC, because the head
 //! holds checksums that the receiver verifies.
 
 use bytes::Bytes;
@@ -29,9 +29,8 @@ const MAGIC: u16 = 0x4c50;
 /// The version of handshake frames.
 pub(crate) const HANDSHAKE: Version = Version(1);
 
-/// The flag of a frame whose body has no CRC, and the first version that has the flag.
+/// The flag of a frame whose body has no CRC.
 const NO_BODY_CRC: u8 = 1;
-const NO_BODY_CRC_SINCE: Version = Version(5);
 
 /// A request or reply: a type, small metadata, and a payload that is never copied.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
@@ -116,21 +115,8 @@ impl Header {
         Ok(Self { body_crc: Some(crc32c(&message.body)), ..header })
     }
 
-    /// As [`Header::for_message`], for a body whose checksums are in the head. The header has a CRC
-    /// of the body only if `version` requires one.
-    pub(crate) fn for_checksummed(
-        (frame, version): (FrameType, Version),
-        id: u64,
-        deadline_ms: u32,
-        message: &Message,
-    ) -> Result<Self, Error> {
-        if version < NO_BODY_CRC_SINCE {
-            return Self::for_message(frame, id, deadline_ms, message);
-        }
-        Self::without_body_crc(frame, id, deadline_ms, message)
-    }
-
-    fn without_body_crc(
+    /// As [`Header::for_message`], for a body whose checksums are in the head.
+    pub(crate) fn without_body_crc(
         frame: FrameType,
         id: u64,
         deadline_ms: u32,
@@ -199,7 +185,7 @@ impl Header {
             FrameType::from_number(bytes[18]).ok_or(Error::Damaged("unknown frame type"))?;
         let body_crc = match (bytes[19], u32_at(bytes, 36)) {
             (0, crc) => Some(crc),
-            (NO_BODY_CRC, 0) if version >= NO_BODY_CRC_SINCE => None,
+            (NO_BODY_CRC, 0) => None,
             _ => return Err(Error::Damaged("unknown flags")),
         };
         if bytes[40..].iter().any(|byte| *byte != 0) {
@@ -303,19 +289,11 @@ mod tests {
     }
 
     #[test]
-    fn body_crc_is_omitted_only_from_version_5_on() {
-        let (sent, changed) = (Message::new(1, "head", "body"), Message::new(1, "head", "BODY"));
-        let header = |version| {
-            Header::for_checksummed((FrameType::Reply, Version(version)), 1, 0, &sent).unwrap()
-        };
-        let decode = |header: Header, version| {
-            Header::decode(&header.encode(Version(version)), Version(version), FRAME_LIMIT)
-        };
-        assert_eq!(Ok(header(4)), Header::for_message(FrameType::Reply, 1, 0, &sent));
-        assert!(decode(header(4), 4).unwrap().check(&changed).is_err());
-        assert!(decode(header(5), 4).is_err());
-        let received = decode(header(5), 5).unwrap();
-        assert_eq!(received.check(&changed), Ok(()));
+    fn frame_without_a_body_crc_still_protects_its_head() {
+        let sent = Message::new(1, "head", "body");
+        let header = Header::without_body_crc(FrameType::Reply, 1, 0, &sent).unwrap();
+        let received = Header::decode(&header.encode(VERSION), VERSION, FRAME_LIMIT).unwrap();
+        assert_eq!(received.check(&Message::new(1, "head", "BODY")), Ok(()));
         assert!(received.check(&Message::new(1, "HEAD", "body")).is_err());
     }
 

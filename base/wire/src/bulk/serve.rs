@@ -421,7 +421,7 @@ fn reply(
     permits: Permits,
 ) {
     let header = if frame == FrameType::Reply && service.is_checksummed(&message) {
-        Header::for_checksummed((frame, writer.version()), id, 0, &message)
+        Header::without_body_crc(frame, id, 0, &message)
     } else {
         Header::for_message(frame, id, 0, &message)
     };

@@ -47,7 +47,7 @@ impl CertificateInfo {
     ///
     /// # Errors
     /// As for [`CertificateInfo::from_pem`].
-    pub fn from_der(der: &[u8]) -> Result<Self, Error> {
+    pub(crate) fn from_der(der: &[u8]) -> Result<Self, Error> {
         let certificate = parse_der(der)?;
         let principal =
             principal_from_uris(uris_in(&certificate)?.into_iter()).ok_or_else(|| {

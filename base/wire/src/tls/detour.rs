@@ -22,10 +22,7 @@ use super::{
     paths::{Path, Paths, Route},
     protocol::{ALPN_PROBE, PROBE_BYTES},
 };
-use crate::{
-    error::Error,
-    timing::{HEAD_START, PROBE_TIMEOUT, RETURN_HEAD_START, SUSPECT_AFTER},
-};
+use crate::timing::{HEAD_START, PROBE_TIMEOUT, RETURN_HEAD_START, SUSPECT_AFTER};
 
 /// For this long after a probe that has found no fault, a call is suspect only once it has taken
 /// [`SLOW_FACTOR`] times as long as that probe.
@@ -218,12 +215,7 @@ async fn best_route<'a, F: Future<Output = Option<()>>>(
 
 /// Adds the bytes that it sends to `sent`.
 async fn probe(dialer: &Dialer, route: &Route, sent: &AtomicU64) -> Option<()> {
-    let mut tls = match dialer.dial(route, ALPN_PROBE).await {
-        Ok(handshake) => handshake.tls,
-        // The server has answered. Releases up to 0.3.0 refuse all probes.
-        Err(Error::Refused { .. }) => return Some(()),
-        Err(_) => return None,
-    };
+    let mut tls = dialer.dial(route, ALPN_PROBE).await.ok()?.tls;
     sent.fetch_add(PROBE_BYTES as u64, Relaxed);
     let mut bytes = vec![0; PROBE_BYTES];
     tls.write_all(&bytes).await.ok()?;

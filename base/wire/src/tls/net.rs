@@ -29,7 +29,7 @@ struct SecureNet {
 }
 
 #[async_trait]
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
+#[deny(clippy::missing_trait_methods, reason = "the defaults suit only test doubles")]
 impl Net for SecureNet {
     async fn listen(&self, address: &Address) -> io::Result<Box<dyn Listener>> {
         self.inner.listen(address).await

@@ -15,7 +15,7 @@ const MAX_SLEEP: Duration = Duration::from_secs(365 * 24 * 3600);
 
 pub(crate) struct RealClock;
 
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
+#[deny(clippy::missing_trait_methods, reason = "the defaults suit only test doubles")]
 impl Clock for RealClock {
     fn now(&self) -> Time {
         let now = clock_gettime(ClockId::Boottime);

@@ -70,7 +70,7 @@ struct Unix {
 }
 
 #[async_trait]
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
+#[deny(clippy::missing_trait_methods, reason = "the defaults suit only test doubles")]
 impl Net for RealNet {
     async fn listen(&self, address: &Address) -> io::Result<Box<dyn Listener>> {
         match address {
@@ -162,7 +162,7 @@ async fn clear_stale(path: &Path) -> io::Result<()> {
 }
 
 #[async_trait]
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
+#[deny(clippy::missing_trait_methods, reason = "the defaults suit only test doubles")]
 impl Listener for Tcp {
     async fn accept(&self) -> io::Result<Box<dyn Stream>> {
         let (stream, _) = self.listener.accept().await?;
@@ -181,7 +181,7 @@ impl Listener for Tcp {
 }
 
 #[async_trait]
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
+#[deny(clippy::missing_trait_methods, reason = "the defaults suit only test doubles")]
 impl Listener for Unix {
     async fn accept(&self) -> io::Result<Box<dyn Stream>> {
         let (stream, _) = self.listener.accept().await?;

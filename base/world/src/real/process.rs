@@ -3,26 +3,16 @@
 use std::{io, os::unix::process::CommandExt as _, path::Path, process, sync::Arc};
 
 use parking_lot::Mutex;
-use rustix::process::{
-    Pid, Resource, Rlimit, Signal, WaitId, WaitIdOptions, getpgid, kill_process_group, prlimit,
-    waitid,
-};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, getpgid, kill_process_group, waitid};
 use tokio::{net::unix::pipe, sync::oneshot};
 
 use super::{descriptors, user};
 use crate::{
-    process::{Command, Exit, Process, Spawn},
+    process::{Exit, Process, Spawn},
     procfs,
 };
 
 /// Starts a program; must be called inside a tokio runtime.
-pub(crate) fn start(command: &Command) -> io::Result<Process> {
-    let mut builder = process::Command::new(&command.program);
-    builder.args(&command.arguments).envs(&command.environment).current_dir(&command.directory);
-    launch(builder.process_group(0), command.memory)
-}
-
-/// Like [`start`], for a [`Spawn`].
 pub(crate) fn spawn(spawn: &Spawn) -> io::Result<Process> {
     let mut builder = process::Command::new(&spawn.program);
     match spawn.user {
@@ -32,11 +22,11 @@ pub(crate) fn spawn(spawn: &Spawn) -> io::Result<Process> {
         }
     }
     builder.args(&spawn.arguments).envs(&spawn.environment).current_dir(&spawn.directory);
-    launch(&mut builder, None)
+    launch(&mut builder)
 }
 
 /// Starts `builder`, which must make the child the leader of a process group.
-fn launch(builder: &mut process::Command, address_space: Option<u64>) -> io::Result<Process> {
+fn launch(builder: &mut process::Command) -> io::Result<Process> {
     let mut child = descriptors::restore_for(builder)
         .stdin(process::Stdio::piped())
         .stdout(process::Stdio::piped())
@@ -56,10 +46,6 @@ fn launch(builder: &mut process::Command, address_space: Option<u64>) -> io::Res
     let mut process = Process::new(exited, Box::new(kill));
     process.id = Some(child.id());
     // From here on an error drops `process`, which kills the child. The thread below reaps it.
-    let limited = address_space.map(|bytes| {
-        let limit = Rlimit { current: Some(bytes), maximum: Some(bytes) };
-        prlimit(Some(pid), Resource::As, limit)
-    });
     let pipes = take_pipes(&mut child, &mut process);
     std::thread::Builder::new().name("process".to_owned()).spawn(move || {
         let _ = waitid(WaitId::Pid(pid), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT);
@@ -70,7 +56,6 @@ fn launch(builder: &mut process::Command, address_space: Option<u64>) -> io::Res
         let _ = sender.send(child.wait().map(exit));
     })?;
     pipes?;
-    limited.transpose()?;
     Ok(process)
 }
 
@@ -114,28 +99,24 @@ fn exit(status: process::ExitStatus) -> Exit {
 
 #[cfg(test)]
 mod tests {
-    use std::{
-        collections::BTreeMap, os::unix::process::CommandExt as _, path::PathBuf, process::Stdio,
-    };
+    use std::{collections::BTreeMap, os::unix::process::CommandExt as _, process::Stdio};
 
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-    use super::start;
-    use crate::process::{Command, Exit};
+    use super::spawn;
+    use crate::process::{Exit, Spawn};
 
-    fn sh(script: &str) -> Command {
-        Command {
-            program: "sh".to_owned(),
-            arguments: vec!["-c".to_owned(), script.to_owned()],
-            environment: BTreeMap::from([("GREETING".to_owned(), "hello".to_owned())]),
-            directory: PathBuf::from("/"),
-            memory: None,
+    fn sh(script: &str) -> Spawn {
+        Spawn {
+            arguments: vec!["-c".into(), script.into()],
+            environment: BTreeMap::from([("GREETING".into(), "hello".into())]),
+            ..Spawn::new("sh", "/")
         }
     }
 
     #[tokio::test]
     async fn pipes_and_exit_code_work() {
-        let mut process = start(&sh("cat; echo $GREETING from $PWD; echo oh >&2; exit 3")).unwrap();
+        let mut process = spawn(&sh("cat; echo $GREETING from $PWD; echo oh >&2; exit 3")).unwrap();
         let mut input = process.input.take().unwrap();
         input.write_all(b"one\n").await.unwrap();
         drop(input);
@@ -148,7 +129,7 @@ mod tests {
 
     #[tokio::test]
     async fn kill_includes_child_processes() {
-        let mut process = start(&sh("sleep 1000 & sleep 1000 & wait")).unwrap();
+        let mut process = spawn(&sh("sleep 1000 & sleep 1000 & wait")).unwrap();
         process.kill();
         assert_eq!(process.wait().await.unwrap(), Exit::Signal(9));
         // The pipe closes only when every process in the group has exited.
@@ -177,12 +158,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn missing_program_and_memory_limit_fail() {
-        let missing = Command { program: "/no-such-program".to_owned(), ..sh("") };
-        assert_eq!(start(&missing).err().unwrap().kind(), std::io::ErrorKind::NotFound);
-        let script = "read line; x=$(head -c 300000000 /dev/zero | tr '\\0' x) && exit 7; exit 1";
-        let mut greedy = start(&Command { memory: Some(200 << 20), ..sh(script) }).unwrap();
-        drop(greedy.input.take());
-        assert_ne!(greedy.wait().await.unwrap(), Exit::Code(7));
+    async fn missing_program_fails() {
+        let missing = Spawn::new("/no-such-program", "/");
+        assert_eq!(spawn(&missing).err().unwrap().kind(), std::io::ErrorKind::NotFound);
     }
 }

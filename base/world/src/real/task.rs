@@ -7,7 +7,7 @@ use tokio::runtime::Handle;
 
 use super::crash::CrashMonitor;
 use crate::{
-    process::{Command, Process},
+    process::Process,
     task::{DedicatedWork, Task, Tasks},
 };
 
@@ -22,7 +22,7 @@ impl RealTasks {
     }
 }
 
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
+#[deny(clippy::missing_trait_methods, reason = "the defaults suit only test doubles")]
 impl Tasks for RealTasks {
     fn spawn(&self, name: &'static str, future: BoxFuture<'static, ()>) -> Task {
         tracing::trace!(name, "spawning a task");
@@ -89,11 +89,6 @@ impl Tasks for RealTasks {
         if let Err(error) = spawned {
             panic!("cannot start thread {name}: {error}");
         }
-    }
-
-    fn process(&self, command: &Command) -> io::Result<Process> {
-        let _guard = self.0.enter();
-        super::process::start(command)
     }
 
     fn spawn_process(&self, spawn: &crate::Spawn) -> io::Result<Process> {

@@ -55,7 +55,8 @@ fn index_that_cannot_be_written_is_not_given_up() {
         drop(open(world, dir));
         std::fs::remove_file(dir.join("index/LOCK")).unwrap();
         std::fs::create_dir(dir.join("index/LOCK")).unwrap();
-        let error = Engine::open(world, settings(dir)).err().unwrap().to_string();
+        let error =
+            Engine::open(world, settings(dir), &Default::default()).err().unwrap().to_string();
         assert!(error.contains("keep the server's files") && !error.contains("empty"), "{error}");
     });
 }

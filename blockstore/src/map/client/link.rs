@@ -12,10 +12,7 @@ use crate::{
     protocol::{
         empty_disk::{DiskReport, DiskVerdict},
         identity::Claim,
-        link::{
-            Answer, Call, Checked, Heartbeat, KnownVersions, LeaseGrant, LinkError, MapLink,
-            MapUpdate, Notice, Registration, Verdict,
-        },
+        link::{Answer, Call, Checked, LinkError, MapLink, Notice, Verdict},
         settings::Rates,
     },
 };
@@ -30,7 +27,6 @@ fn link_error(error: MapError) -> LinkError {
 }
 
 #[async_trait]
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl MapLink for MapClient {
     async fn check_disk(
         &self,
@@ -40,46 +36,6 @@ impl MapLink for MapClient {
         self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| {
             let report = report.clone();
             async move { peer.check_disk(report, limit).await }
-        })
-        .await
-        .map_err(link_error)
-    }
-
-    async fn register(
-        &self,
-        registration: Registration,
-        deadline: Time,
-    ) -> Result<Incarnation, LinkError> {
-        self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| {
-            let registration = registration.clone();
-            async move { peer.register(registration, limit).await }
-        })
-        .await
-        .map_err(link_error)
-    }
-
-    async fn heartbeat(
-        &self,
-        heartbeat: Heartbeat,
-        deadline: Time,
-    ) -> Result<LeaseGrant, LinkError> {
-        self.call_leader(deadline, ReplyTime::Immediate, |peer, limit| {
-            let heartbeat = heartbeat.clone();
-            async move { peer.heartbeat(heartbeat, limit).await }
-        })
-        .await
-        .map_err(link_error)
-    }
-
-    async fn news(
-        &self,
-        server: ServerId,
-        incarnation: Incarnation,
-        known: KnownVersions,
-        deadline: Time,
-    ) -> Result<Option<MapUpdate>, LinkError> {
-        self.call_leader(deadline, ReplyTime::LongPoll, |peer, limit| async move {
-            peer.news(server, incarnation, known, limit).await
         })
         .await
         .map_err(link_error)

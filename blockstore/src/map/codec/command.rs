@@ -90,6 +90,18 @@ pub(crate) fn encode_command(command: &Command, leadership: Option<u128>) -> Byt
     versioned(&pb::Command { what: Some(what), leadership: leadership.and_then(uuid) })
 }
 
+/// Whether `bytes` are a command of a known kind, whatever its values.
+pub(crate) fn is_known_command(bytes: &[u8]) -> bool {
+    use pb::command::What;
+    match unversioned::<pb::Command>(bytes).map(|command| command.what) {
+        Err(_) | Ok(None) => false,
+        Ok(Some(What::Change(x))) => x.what.is_some(),
+        Ok(Some(What::Configure(x))) => x.setting.is_some_and(|it| it.what.is_some()),
+        Ok(Some(What::Snapshot(x))) => x.what.is_some(),
+        Ok(Some(_)) => true,
+    }
+}
+
 pub(crate) fn decode_command(bytes: &[u8]) -> Result<Command> {
     use pb::command::What;
     let command: pb::Command = unversioned(bytes)?;

@@ -13,9 +13,9 @@ use crate::{
     pb,
     protocol::{
         chain_record::ChainRecord,
-        extended::JournalId,
         identity::{Claim, MapRefusal, MapStatus, Sample, Stamp},
         inventory::{Inventory, Summary},
+        journal::JournalId,
     },
 };
 
@@ -36,7 +36,7 @@ pub(crate) fn claim(x: &Claim) -> pb::Claim {
         samples: x.samples.iter().map(sample).collect(),
         inventory: x.inventory.as_deref().map(inventory),
         scanned: u32::from(x.scanned),
-        knows_epochs: x.knows_epochs,
+        knows_epochs: true,
     }
 }
 
@@ -49,7 +49,6 @@ pub(crate) fn from_claim(x: &pb::Claim) -> Result<Claim> {
         samples: x.samples.iter().map(sample).collect(),
         inventory: x.inventory.as_ref().map(from_inventory).transpose()?.map(Arc::new),
         scanned: u16::try_from(x.scanned).unwrap_or(u16::MAX),
-        knows_epochs: x.knows_epochs,
     })
 }
 

@@ -39,9 +39,6 @@ pub(super) async fn check(
     recovering_node: &RecoveringNode,
 ) -> Result<(), Denied> {
     let server = match &ask.what {
-        Some(What::Register(x)) => x.server,
-        Some(What::Heartbeat(x)) => x.server,
-        Some(What::News(x)) => x.server,
         Some(What::Confirm(x)) => x.server,
         Some(What::Notice(x)) => x.server,
         Some(What::CheckDisk(x)) => x.server,

@@ -1,19 +1,15 @@
-//! Checked calls of block servers on the wire, and the checks that remain possible when the
-//! coordinator or the block server runs version 4.
-
-use world::Time;
+//! Checked calls of block servers on the wire.
 
 use crate::{
     ids::{Incarnation, ServerId},
     map::{
-        api::{MapError, MapService, MapView, call_unchecked},
+        api::MapService,
         codec::{self, Malformed, identity},
-        machine::Mismatch,
     },
     pb::{self, checked_answer::Answer as ReplyBody, checked_ask::Call as CallBody},
     protocol::{
         identity::Claim,
-        link::{Answer, Call, Checked, Registration, RestartState},
+        link::{Answer, Call, Checked},
     },
 };
 
@@ -67,55 +63,4 @@ pub(super) fn from_answer(x: pb::CheckedAnswer) -> Result<Checked, Malformed> {
     };
     let (stamp, catalog) = (x.stamp.map(identity::from_stamp), x.catalog.map(codec::from_catalog));
     Ok(Checked { answer, stamp, provisional: x.provisional, catalog: catalog.transpose()? })
-}
-
-/// Registers a version 4 block server. Its registration says whether it stores blocks, which is
-/// enough to expose an empty map.
-pub(super) async fn register_version_4(
-    map: &dyn MapService,
-    registration: Registration,
-    deadline: Time,
-) -> Result<Incarnation, MapError> {
-    let claim = Claim { directory: registration.directory, ..Claim::default() };
-    match map.checked(claim, Call::Register(registration), deadline).await?.answer {
-        Answer::Registered(incarnation) => Ok(incarnation),
-        Answer::WrongMap(reason) => Err(MapError::NotYet(reason)),
-        Answer::SendInventory => Err(MapError::NotYet(
-            "the volume map is being rebuilt: restart this block server with the current release"
-                .to_owned(),
-        )),
-        Answer::Granted(_) | Answer::News(_) => super::unexpected_reply(),
-    }
-}
-
-/// Calls a version 4 coordinator, after checking the claim against that coordinator's map view.
-pub(super) async fn call_version_4(
-    map: &impl MapService,
-    claim: &Claim,
-    call: Call,
-    deadline: Time,
-) -> Result<Checked, MapError> {
-    let registers_data = matches!(&call, Call::Register(new) if new.past != RestartState::Nothing);
-    if registers_data || claim.recorded.or(claim.received).is_some() {
-        let view = map.chart(0, deadline).await?.ok_or(MapError::NotFormatted)?;
-        if let Some(mismatch) = contradiction(&view, claim, call.server()) {
-            return Ok(Answer::WrongMap(mismatch.explain(call.server())).into());
-        }
-    }
-    call_unchecked(map, call, deadline).await.map(Checked::from)
-}
-
-fn contradiction(view: &MapView, claim: &Claim, server: ServerId) -> Option<Mismatch> {
-    // A map gets its id after its last version 4 coordinator is gone.
-    if let Some(stamp) = claim.recorded.or(claim.received) {
-        return Some(Mismatch::OtherMap { recorded: stamp.map, served: None });
-    }
-    if view.absent.contains(&server) {
-        return Some(Mismatch::UnknownServer);
-    }
-    claim.samples.iter().find_map(|sample| {
-        let group = view.bits.of_hash(sample.hash);
-        let (stored, listed) = (sample.chain, view.chain(group)?.version);
-        (stored > listed).then_some(Mismatch::NewerChain { group, stored, listed })
-    })
 }

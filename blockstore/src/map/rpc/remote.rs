@@ -1,4 +1,4 @@
-//! The client side: sends each call of [`MapService`] to a coordinator of any supported release.
+//! The client side: sends each call of [`MapService`] to a coordinator.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,8 +12,7 @@ use crate::{
     map::{
         api::{
             Change, MapError, MapReply, MapRequest, MapService, MapView, Publication, ServerInfo,
-            ViewUpdate, check_disk_from_servers, configure_before_version_6, needs_upgrade,
-            no_disk_replacement, no_snapshots, status_from_view,
+            ViewUpdate,
         },
         codec::{self, Malformed, empty_disk, follow, machines, settings},
         replicas::{ReplicaActivity, ReplicaReport},
@@ -25,10 +24,7 @@ use crate::{
         empty_disk::{DiskReport, DiskVerdict},
         identity::{Claim, MapStatus},
         journal_loss::LossRequest,
-        link::{
-            Call, Checked, Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Notice, Registration,
-            Verdict,
-        },
+        link::{Call, Checked, Notice, Verdict},
         machines::{MachineReport, MachineStatus},
         settings::{Rates, Setting},
     },
@@ -54,10 +50,6 @@ impl RemoteMap {
         body: RequestBody,
         deadline: Time,
     ) -> Result<Option<ReplyBody>, MapError> {
-        unpack(self.send(body, deadline).await?)
-    }
-
-    async fn send(&self, body: RequestBody, deadline: Time) -> Result<pb::Answer, MapError> {
         let left = deadline.since(self.world.clock.now());
         // The service ends a long poll slightly before this side times out.
         let early = (left / 10).clamp(Duration::from_millis(20), Duration::from_millis(100));
@@ -72,34 +64,25 @@ impl RemoteMap {
                 ask,
                 |request| async move { stub.call(request).await },
             );
-        call.await.map_err(|error| {
+        let answer = call.await.map_err(|error| {
             let reason = error.to_string();
             if error.is_denied() { MapError::Refused(reason) } else { MapError::Stopped(reason) }
-        })
+        })?;
+        match answer.what {
+            Some(ReplyBody::Failure(x)) => Err(codec::from_failure(x)),
+            body => Ok(body),
+        }
     }
-}
 
-fn unpack(answer: pb::Answer) -> Result<Option<ReplyBody>, MapError> {
-    match answer.what {
-        Some(ReplyBody::Failure(x)) => Err(codec::from_failure(x)),
-        body => Ok(body),
-    }
-}
-
-fn unpack_publication(answer: pb::Answer) -> Result<Publication, MapError> {
-    if !answer.checks_claims {
-        return Err(no_snapshots());
-    }
-    match unpack(answer)? {
-        Some(ReplyBody::Publication(x)) => Ok(follow::from_publication(x)),
-        _ => unexpected_reply(),
-    }
-}
-
-fn unpack_catalog(answer: pb::Answer) -> Result<Arc<Catalog>, MapError> {
-    match unpack(answer)? {
-        Some(ReplyBody::Catalog(x)) => Ok(codec::from_catalog(x)?),
-        _ => unexpected_reply(),
+    async fn request_catalog(
+        &self,
+        body: RequestBody,
+        deadline: Time,
+    ) -> Result<Arc<Catalog>, MapError> {
+        match self.request(body, deadline).await? {
+            Some(ReplyBody::Catalog(x)) => Ok(codec::from_catalog(x)?),
+            _ => unexpected_reply(),
+        }
     }
 }
 
@@ -110,48 +93,7 @@ impl From<Malformed> for MapError {
 }
 
 #[async_trait]
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl MapService for RemoteMap {
-    async fn register(
-        &self,
-        registration: Registration,
-        deadline: Time,
-    ) -> Result<Incarnation, MapError> {
-        let body = RequestBody::Register(codec::registration(&registration));
-        match self.request(body, deadline).await? {
-            Some(ReplyBody::Registered(incarnation)) => Ok(Incarnation(incarnation)),
-            _ => unexpected_reply(),
-        }
-    }
-
-    async fn heartbeat(
-        &self,
-        heartbeat: Heartbeat,
-        deadline: Time,
-    ) -> Result<LeaseGrant, MapError> {
-        let body = RequestBody::Heartbeat(codec::heartbeat(&heartbeat));
-        match self.request(body, deadline).await? {
-            Some(ReplyBody::Granted(x)) => Ok(codec::from_granted(x)?),
-            _ => unexpected_reply(),
-        }
-    }
-
-    async fn news(
-        &self,
-        server: ServerId,
-        incarnation: Incarnation,
-        known: KnownVersions,
-        deadline: Time,
-    ) -> Result<Option<MapUpdate>, MapError> {
-        let known = pb::Known { map: known.map, fences: known.fences };
-        let ask = pb::NewsAsk { server: server.0, incarnation: incarnation.0, known: Some(known) };
-        match self.request(RequestBody::News(ask), deadline).await? {
-            Some(ReplyBody::News(x)) => Ok(Some(codec::from_update(x)?)),
-            None => Ok(None),
-            _ => unexpected_reply(),
-        }
-    }
-
     async fn confirm(
         &self,
         server: ServerId,
@@ -173,7 +115,7 @@ impl MapService for RemoteMap {
     }
 
     async fn fence(&self, session: Fence, deadline: Time) -> Result<(), MapError> {
-        self.fence_and_flush(session, deadline).await.map(drop)
+        self.request(RequestBody::Fence(session.0), deadline).await.map(drop)
     }
 
     async fn view_update(
@@ -190,22 +132,13 @@ impl MapService for RemoteMap {
         }
     }
 
-    async fn fence_and_flush(&self, session: Fence, deadline: Time) -> Result<bool, MapError> {
-        let reply = self.request(RequestBody::Fence(session.0), deadline).await?;
-        Ok(reply == Some(ReplyBody::Flushed(true)))
-    }
-
     async fn notify(
         &self,
         sender: (ServerId, Incarnation),
         notice: Notice,
         deadline: Time,
     ) -> Result<Verdict, MapError> {
-        let answer = self.send(RequestBody::Notice(notice::ask(sender, notice)), deadline).await?;
-        if !answer.checks_claims {
-            return Ok(Verdict::Declined);
-        }
-        match unpack(answer)? {
+        match self.request(RequestBody::Notice(notice::ask(sender, notice)), deadline).await? {
             Some(ReplyBody::Verdict(x)) => Ok(notice::from_verdict(x)),
             _ => unexpected_reply(),
         }
@@ -239,22 +172,14 @@ impl MapService for RemoteMap {
     }
 
     async fn checked(&self, claim: Claim, call: Call, deadline: Time) -> Result<Checked, MapError> {
-        let answer = self.send(RequestBody::Checked(checked::ask(&claim, &call)), deadline).await?;
-        if !answer.checks_claims {
-            return checked::call_version_4(self, &claim, call, deadline).await;
-        }
-        match unpack(answer)? {
+        match self.request(RequestBody::Checked(checked::ask(&claim, &call)), deadline).await? {
             Some(ReplyBody::Checked(x)) => Ok(checked::from_answer(x)?),
             _ => unexpected_reply(),
         }
     }
 
     async fn status(&self, deadline: Time) -> Result<MapStatus, MapError> {
-        let answer = self.send(RequestBody::Status(pb::StatusAsk {}), deadline).await?;
-        if !answer.checks_claims {
-            return status_from_view(self, deadline).await;
-        }
-        match unpack(answer)? {
+        match self.request(RequestBody::Status(pb::StatusAsk {}), deadline).await? {
             Some(ReplyBody::Status(x)) => Ok(codec::identity::from_status(x)),
             _ => unexpected_reply(),
         }
@@ -265,12 +190,7 @@ impl MapService for RemoteMap {
         report: DiskReport,
         deadline: Time,
     ) -> Result<DiskVerdict, MapError> {
-        let answer =
-            self.send(RequestBody::CheckDisk(empty_disk::report(&report)), deadline).await?;
-        if !answer.checks_disks {
-            return check_disk_from_servers(self, &report, deadline).await;
-        }
-        match unpack(answer)? {
+        match self.request(RequestBody::CheckDisk(empty_disk::report(&report)), deadline).await? {
             Some(ReplyBody::DiskVerdict(x)) => Ok(empty_disk::from_verdict(x)),
             _ => unexpected_reply(),
         }
@@ -284,22 +204,12 @@ impl MapService for RemoteMap {
     }
 
     async fn replace_disk(&self, server: ServerId, deadline: Time) -> Result<(), MapError> {
-        let answer = self.send(RequestBody::ReplaceDisk(server.0), deadline).await?;
-        if !answer.checks_disks {
-            // A follower redirects the caller here.
-            self.servers(deadline).await?;
-            return Err(no_disk_replacement());
-        }
-        unpack(answer).map(drop)
+        self.request(RequestBody::ReplaceDisk(server.0), deadline).await.map(drop)
     }
 
     async fn configure(&self, setting: Setting, deadline: Time) -> Result<(), MapError> {
         let body = RequestBody::Configure(settings::setting(&setting));
-        let answer = self.send(body, deadline).await?;
-        if !answer.checks_disks {
-            return configure_before_version_6(self, setting, deadline).await;
-        }
-        unpack(answer).map(drop)
+        self.request(body, deadline).await.map(drop)
     }
 
     async fn report_usage(
@@ -333,31 +243,15 @@ impl MapService for RemoteMap {
         deadline: Time,
     ) -> Result<(), MapError> {
         let body = RequestBody::CheckAdoption(machines::adoption(server, directory));
-        let answer = self.send(body, deadline).await?;
-        if !answer.checks_disks {
-            // A follower redirects the caller here.
-            self.servers(deadline).await?;
-            return Err(needs_upgrade("adopting a disk"));
-        }
-        unpack(answer).map(drop)
+        self.request(body, deadline).await.map(drop)
     }
 
     async fn mark_formatted(&self, deadline: Time) -> Result<(), MapError> {
-        let answer = self.send(RequestBody::MarkFormatted(pb::MarkFormatted {}), deadline).await?;
-        if !answer.checks_claims {
-            // Succeeds only at the leader, and a version 4 leader has a map without an id.
-            return status_from_view(self, deadline).await.map(drop);
-        }
-        unpack(answer).map(drop)
+        self.request(RequestBody::MarkFormatted(pb::MarkFormatted {}), deadline).await.map(drop)
     }
 
     async fn catalog(&self, deadline: Time) -> Result<Arc<Catalog>, MapError> {
-        let answer = self.send(RequestBody::Catalog(pb::CatalogAsk {}), deadline).await?;
-        if !answer.checks_claims {
-            // Succeeds only at the leader, and a version 4 leader has no snapshots.
-            return status_from_view(self, deadline).await.map(|_| Arc::default());
-        }
-        unpack_catalog(answer)
+        self.request_catalog(RequestBody::Catalog(pb::CatalogAsk {}), deadline).await
     }
 
     async fn replicas(
@@ -366,7 +260,7 @@ impl MapService for RemoteMap {
         report: Option<ReplicaReport>,
         deadline: Time,
     ) -> Result<ReplicaActivity, MapError> {
-        match unpack(self.send(follow::ask_replicas(volume, report), deadline).await?)? {
+        match self.request(follow::ask_replicas(volume, report), deadline).await? {
             Some(ReplyBody::ReplicaActivity(x)) => Ok(follow::from_activity(x)),
             _ => unexpected_reply(),
         }
@@ -378,16 +272,14 @@ impl MapService for RemoteMap {
         interval: Duration,
         deadline: Time,
     ) -> Result<Publication, MapError> {
-        unpack_publication(self.send(follow::ask(volume, interval, None), deadline).await?)
+        match self.request(follow::ask(volume, interval, None), deadline).await? {
+            Some(ReplyBody::Publication(x)) => Ok(follow::from_publication(x)),
+            _ => unexpected_reply(),
+        }
     }
 
     async fn call(&self, request: MapRequest, deadline: Time) -> Result<MapReply, MapError> {
-        let answer = self.send(request.0, deadline).await?;
-        if answer.checks_claims {
-            unpack(answer).map(MapReply)
-        } else {
-            Err(needs_upgrade("this request"))
-        }
+        self.request(request.0, deadline).await.map(MapReply)
     }
 
     async fn snapshot(
@@ -396,8 +288,7 @@ impl MapService for RemoteMap {
         command: snapshot::Command,
         deadline: Time,
     ) -> Result<Arc<Catalog>, MapError> {
-        let answer = self.send(RequestBody::Snapshot(command.to_message(volume)), deadline).await?;
-        if answer.checks_claims { unpack_catalog(answer) } else { Err(no_snapshots()) }
+        self.request_catalog(RequestBody::Snapshot(command.to_message(volume)), deadline).await
     }
 
     fn local_catalog(&self) -> Arc<Catalog> {

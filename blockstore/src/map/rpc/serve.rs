@@ -23,8 +23,7 @@ use crate::{
         ask::What as RequestBody,
         map_server::{Map as Rpc, MapServer as Server},
     },
-    protocol::link::{Call, Notice, Verdict},
-    snapshot::{SPARE_EPOCHS_VERSION, shared_bounds},
+    snapshot::shared_bounds,
 };
 
 /// Limit on the wait that a caller may request.
@@ -38,15 +37,10 @@ pub struct MapRpc {
 }
 
 impl MapRpc {
-    /// The tonic service, for a [`wire::Server`]. Over TLS, only operators may fence sessions.
+    /// The tonic service, for a [`wire::Server`]. Over TLS, only operators may fence a session, and the
+    /// node that recovers it.
     #[must_use]
-    pub fn serve(world: &World, service: Arc<dyn MapService>) -> Server<Self> {
-        Self::serve_with_recovery(world, service, Arc::new(|_| None))
-    }
-
-    /// Like [`Self::serve`]. Over TLS, the node that recovers a session may also fence it.
-    #[must_use]
-    pub fn serve_with_recovery(
+    pub fn serve(
         world: &World,
         service: Arc<dyn MapService>,
         recovering_node: RecoveringNode,
@@ -70,49 +64,14 @@ impl MapRpc {
         }))
     }
 
-    async fn register(
-        &self,
-        ask: &pb::Registration,
-        version_4: bool,
-        deadline: Time,
-    ) -> Result<ReplyBody, Failed> {
-        let registration = codec::from_registration(ask)?;
-        let incarnation = if version_4 {
-            checked::register_version_4(&*self.service, registration, deadline).await?
-        } else {
-            self.service.register(registration, deadline).await?
-        };
-        Ok(ReplyBody::Registered(incarnation.0))
-    }
-
     async fn servers(&self, deadline: Time) -> Result<ReplyBody, Failed> {
         let servers = self.service.servers(deadline).await?;
         let servers = servers.iter().map(codec::server_info).collect();
         Ok(ReplyBody::Servers(pb::Servers { servers }))
     }
 
-    async fn checked(
-        &self,
-        ask: pb::CheckedAsk,
-        version: Option<wire::Version>,
-        deadline: Time,
-    ) -> Result<ReplyBody, Failed> {
+    async fn checked(&self, ask: pb::CheckedAsk, deadline: Time) -> Result<ReplyBody, Failed> {
         let (claim, call) = checked::from_ask(ask)?;
-        if let Call::Heartbeat(heartbeat) = &call
-            && version.is_some_and(|version| version < SPARE_EPOCHS_VERSION)
-        {
-            let sender = (heartbeat.server, heartbeat.incarnation);
-            // The heartbeat itself reports every other failure, in the form that the server expects.
-            if let Ok(Verdict::Declined) =
-                self.service.notify(sender, Notice::RunsEarlierRelease, deadline).await
-            {
-                return Err(Failed(MapError::Refused(format!(
-                    "the cluster's snapshots use a format that block server {} does not support; \
-                     upgrade it",
-                    heartbeat.server
-                ))));
-            }
-        }
         Ok(ReplyBody::Checked(checked::answer(self.service.checked(claim, call, deadline).await?)))
     }
 
@@ -120,29 +79,11 @@ impl MapRpc {
         self.world.clock.now() + Duration::from_nanos(ask.wait).min(MAX_WAIT)
     }
 
-    /// `version` is the newest that the caller supports.
-    async fn execute(
-        &self,
-        ask: pb::Ask,
-        version: Option<wire::Version>,
-    ) -> Result<Option<ReplyBody>, Failed> {
-        // Such a caller sends no claim.
-        let version_4 = version == Some(wire::Version(4));
+    async fn execute(&self, ask: pb::Ask) -> Result<Option<ReplyBody>, Failed> {
         let deadline = self.deadline_of(&ask);
         let map = &self.service;
         let body = ask.what.ok_or_else(|| Malformed("empty request".to_owned()))?;
         Ok(match body {
-            RequestBody::Register(x) => Some(self.register(&x, version_4, deadline).await?),
-            RequestBody::Heartbeat(x) => {
-                let granted = map.heartbeat(codec::from_heartbeat(&x), deadline).await?;
-                Some(ReplyBody::Granted(codec::granted(&granted)))
-            }
-            RequestBody::News(x) => {
-                let known = codec::from_known(x.known);
-                let (server, incarnation) = (ServerId(x.server), Incarnation(x.incarnation));
-                let news = map.news(server, incarnation, known, deadline).await?;
-                news.map(|news| ReplyBody::News(codec::update(&news)))
-            }
             RequestBody::Confirm(x) => {
                 let (server, incarnation) = (ServerId(x.server), Incarnation(x.incarnation));
                 map.confirm(server, incarnation, x.fences, deadline).await?;
@@ -154,7 +95,8 @@ impl MapRpc {
             }
             RequestBody::Chart(x) => self.chart(x, deadline).await?,
             RequestBody::Fence(id) => {
-                Some(ReplyBody::Flushed(map.fence_and_flush(Fence(id), deadline).await?))
+                map.fence(Fence(id), deadline).await?;
+                Some(ReplyBody::Flushed(true))
             }
             RequestBody::Reserve(x) => {
                 let pb::SpaceAsk { session, spent, holds, least, most } = x;
@@ -165,7 +107,7 @@ impl MapRpc {
                 map.change(codec::from_change(x)?, deadline).await.map(|()| None)?
             }
             RequestBody::Servers(_) => Some(self.servers(deadline).await?),
-            RequestBody::Checked(x) => Some(self.checked(x, version, deadline).await?),
+            RequestBody::Checked(x) => Some(self.checked(x, deadline).await?),
             RequestBody::Status(_) => {
                 Some(ReplyBody::Status(codec::identity::status(map.status(deadline).await?)))
             }
@@ -243,14 +185,13 @@ impl Rpc for MapRpc {
             )
             .await?;
         }
-        let version = wire::peer(&request).map(|peer| peer.versions.newest);
         let by = wire::principal(&request).map(|principal| principal.node);
         let ask = request.into_inner();
         let change = match &ask.what {
             Some(what) => changes::describe(what, &*self.service, self.deadline_of(&ask)).await,
             None => None,
         };
-        let mut body = match self.execute(ask, version).await {
+        let mut body = match self.execute(ask).await {
             Ok(body) => {
                 change.into_iter().for_each(|(topic, text)| note_change(topic, by, text));
                 body
@@ -261,10 +202,10 @@ impl Rpc for MapRpc {
             ReplyBody::Catalog(catalog)
             | ReplyBody::Checked(pb::CheckedAnswer { catalog: Some(catalog), .. }),
         ) = &mut body
-            && version >= Some(shared_bounds::VERSION)
         {
             shared_bounds::compress(catalog);
         }
+        // Release 0.6.0 takes a coordinator without these marks for an older one.
         Ok(Response::new(pb::Answer { what: body, checks_claims: true, checks_disks: true }))
     }
 }

@@ -12,11 +12,7 @@ use super::{MapServer, leases::Leases, local_map::View};
 use crate::{
     bug::Bug,
     ids::ServerId,
-    map::{
-        Map,
-        api::{MapError, call_unchecked},
-        machine::Mismatch,
-    },
+    map::{Map, api::MapError, machine::Mismatch},
     protocol::{
         identity::{Claim, MapRefusal, MapStatus},
         link::{Answer, Call, Checked, Registration, RestartState},
@@ -100,9 +96,6 @@ impl MapServer {
         if let Some(reason) = self.suspension() {
             return Ok(Answer::WrongMap(reason).into());
         }
-        if !claim.knows_epochs {
-            self.map.check_without_epochs(server)?;
-        }
         self.check_not_rolled_back(claim, &call, deadline).await?;
         if let Call::Register(registration) = &mut call {
             self.map.read(|map| distrust_old_copy(map, claim, registration));
@@ -114,7 +107,6 @@ impl MapServer {
             if self.map.check(server, heartbeat.incarnation).is_ok() {
                 let lease =
                     leader.leases.lease_mut(server, heartbeat.incarnation, now + self.lease());
-                lease.knows_epochs = claim.knows_epochs;
                 lease.report.connected_at = Some(now);
                 let recorded = claim.recorded.map_or(0, |stamp| stamp.version);
                 if recorded > lease.disk_version {
@@ -123,7 +115,7 @@ impl MapServer {
                 }
             }
         }
-        let mut answer = call_unchecked(self, call, deadline).await?;
+        let mut answer = self.answer(call, deadline).await?;
         Ok(self.map.read(|map| {
             let provisional = !map.is_in_use() && map.absent().next().is_some();
             let catalog = map.catalog_for(server, known, &mut answer);

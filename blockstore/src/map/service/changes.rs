@@ -2,19 +2,16 @@
 
 use world::Time;
 
-use super::{MapServer, SETTINGS_VERSION, maintenance::check_can_leave};
+use super::{MapServer, maintenance::check_can_leave};
 use crate::{
     bug::Bug,
     ids::ServerId,
     map::{
         Map, Setting,
-        api::{Change, MapError, configure_before_version_6, needs_upgrade},
+        api::{Change, MapError},
         machine::Command,
     },
 };
-
-const RESUME_DRAIN_VERSION: wire::Version = wire::Version(8);
-const KEEP_COPIES_VERSION: wire::Version = wire::Version(9);
 
 /// Refuses to remove a draining server that is about to rejoin some groups.
 fn check_drained(map: &Map, id: ServerId) -> Result<(), MapError> {
@@ -35,11 +32,6 @@ impl MapServer {
         deadline: Time,
     ) -> Result<(), MapError> {
         self.check_leader_or_refuse(deadline).await?;
-        if matches!(change, Change::Undrain(_))
-            && let Some(reason) = self.map.needs_upgrade("cancelling a drain")
-        {
-            return Err(MapError::Refused(reason));
-        }
         let removed = if let Change::Remove(server) = change { Some(server) } else { None };
         removed.map_or(Ok(()), |server| {
             self.map.read(|map| {
@@ -57,29 +49,12 @@ impl MapServer {
         Ok(())
     }
 
-    /// Makes the map keep outdated copies, once all coordinators can.
+    /// Makes the map keep outdated copies, which one before version 9 does not.
     pub(super) async fn keep_copies(&self, deadline: Time) -> Result<(), MapError> {
-        if self.map.log.version() >= KEEP_COPIES_VERSION
-            && !self.map.read(|map| map.keeps_copies)
-            && !Bug::DropOutdatedCopies.is_enabled()
-        {
+        if !self.map.read(|map| map.keeps_copies) && !Bug::DropOutdatedCopies.is_enabled() {
             self.propose(&Command::KeepCopies, deadline).await?;
         }
         Ok(())
-    }
-
-    /// Call this before `server` registers, and so learns which groups to drop.
-    pub(super) async fn keep_copies_of(
-        &self,
-        server: ServerId,
-        deadline: Time,
-    ) -> Result<(), MapError> {
-        let is_draining =
-            self.map.read(|map| map.servers.get(&server).is_some_and(|it| it.draining));
-        if is_draining && self.map.log.version() == RESUME_DRAIN_VERSION {
-            self.propose(&Command::ResumeDrain(server), deadline).await?;
-        }
-        self.keep_copies(deadline).await
     }
 
     /// See [`crate::map::MapService::configure`].
@@ -89,14 +64,8 @@ impl MapServer {
         deadline: Time,
     ) -> Result<(), MapError> {
         self.check_leader_or_refuse(deadline).await?;
-        if self.map.log.version() < SETTINGS_VERSION {
-            return configure_before_version_6(self, setting, deadline).await;
-        }
         if let Setting::AcceptRollback(servers) = &setting {
             return self.consent_to_rollback(servers, deadline).await;
-        }
-        if setting == Setting::ReplaceAbsent && self.map.log.version() < KEEP_COPIES_VERSION {
-            return Err(needs_upgrade("a repair on request"));
         }
         let leaving = match &setting {
             Setting::BeginMaintenance { servers, .. } => servers.clone(),

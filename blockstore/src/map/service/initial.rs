@@ -5,7 +5,7 @@ use std::sync::Arc;
 use replica::Host;
 use world::{Time, World};
 
-use super::{MapConfig, MapServer, SETTINGS_VERSION, monitor};
+use super::{MapConfig, MapServer, monitor};
 use crate::map::{
     Setting,
     api::MapError,
@@ -30,32 +30,27 @@ impl MapServer {
         map
     }
 
-    /// Makes a map that this leader has created weigh by size. A new Raft group reaches the necessary
-    /// version only after its first commands. An existing cluster must opt in, because data moves.
-    pub(super) async fn enable_weights_of_new_map(&self, deadline: Time) -> Result<(), MapError> {
-        if !self.leader.lock().creates_map || self.map.log.version() < SETTINGS_VERSION {
-            return Ok(());
+    /// Makes a map weigh by size before its first server registers. An existing cluster must opt in,
+    /// because data moves.
+    pub(super) async fn weigh_new_map(&self, deadline: Time) -> Result<(), MapError> {
+        let is_new = |map: &Map| map.servers.values().all(|server| server.incarnation.0 == 0);
+        if self.map.read(|map| !map.settings.weighs_by_size && is_new(map)) {
+            let (setting, now) = (Setting::WeighBySize, self.world.clock.wall().seconds);
+            self.propose(&Command::Configure { setting, now }, deadline).await?;
         }
-        let (setting, now) = (Setting::WeighBySize, self.world.clock.wall().seconds);
-        self.propose(&Command::Configure { setting, now }, deadline).await?;
-        self.leader.lock().creates_map = false;
         Ok(())
     }
 
     /// The command that creates the map. If the map `exists`, the command only gives it an id.
-    pub(super) fn initial_command(&self, exists: bool) -> Result<Command, MapError> {
+    pub(super) fn initial_command(&self, exists: bool) -> Command {
         let MapConfig { cluster, replication, bits, .. } = self.config;
         let servers = self.config.servers.clone();
         let is_short = servers.len() < usize::from(replication);
         match self.initial_domain.clone() {
             Some(domain) if !exists && (is_short || !domain.is_empty()) => {
-                let feature = "creating a map with `domain`, or with fewer servers than copies,";
-                match self.map.needs_upgrade(feature) {
-                    Some(reason) => Err(MapError::NotYet(reason)),
-                    None => Ok(Command::Create { cluster, servers, replication, bits, domain }),
-                }
+                Command::Create { cluster, servers, replication, bits, domain }
             }
-            _ => Ok(Command::Format { cluster, servers, replication, bits }),
+            _ => Command::Format { cluster, servers, replication, bits },
         }
     }
 }

@@ -29,16 +29,12 @@ pub(super) struct Lease {
     pub(super) dirty: u64,
     /// The server has yet to free the space of a deletion.
     pub(super) is_collecting: bool,
-    /// The bytes of the server's blocks. `None` until it reports them, which version 5 never does.
+    /// The bytes of the server's blocks. `None` until it reports them.
     pub(super) stored: Option<u64>,
     /// The version in the stamp that the server has on its disk.
     pub(super) disk_version: u64,
     /// The server has contacted this leader.
     pub(super) contacted: bool,
-    /// A heartbeat has said that the incarnation supports snapshots.
-    pub(super) knows_epochs: bool,
-    /// The incarnation does not support spare epochs.
-    pub(super) runs_earlier_release: bool,
     /// The incarnation is being expired, and must not get another lease.
     pub(super) revoked: bool,
     pub(super) stop: Option<Stop>,

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use world::Time;
 
-use super::{MAP_ID_VERSION, polls::Polls, row_index::RowIndex};
+use super::{polls::Polls, row_index::RowIndex};
 use crate::{
     ids::{Incarnation, ServerId},
     map::{Log, Map, MapError},
@@ -55,12 +55,6 @@ impl LocalMap {
         self.read(Map::active_servers)
     }
 
-    /// The reason why `feature` cannot be used yet, if a coordinator still runs version 4.
-    pub(super) fn needs_upgrade(&self, feature: &str) -> Option<String> {
-        (self.log.version() < MAP_ID_VERSION)
-            .then(|| format!("{feature} needs all coordinators to be upgraded and running"))
-    }
-
     /// Calls `read` with the map and its current index. Wakes the polls that new changes concern.
     pub(super) fn with_index<R>(&self, read: impl FnOnce(&Map, &RowIndex) -> R) -> R {
         self.read(|map| {
@@ -81,15 +75,5 @@ impl LocalMap {
         if term.is_some() {
             self.with_index(|_, _| ());
         }
-    }
-
-    /// Refuses a block server of version 4 once any volume has had a snapshot.
-    pub(super) fn check_without_epochs(&self, server: ServerId) -> Result<(), MapError> {
-        if !self.read(|map| map.catalog.is_in_use()) {
-            return Ok(());
-        }
-        Err(MapError::Refused(format!(
-            "the cluster uses snapshots, which block server {server} does not support; upgrade it"
-        )))
     }
 }

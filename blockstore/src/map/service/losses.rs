@@ -8,15 +8,9 @@ use super::{MapServer, local_map::View};
 use crate::{
     disk::Fence,
     ids::{ServerId, Volume},
-    map::{
-        JournalLoss, LossRequest,
-        api::{MapError, no_losses},
-        machine::Command,
-    },
+    map::{JournalLoss, LossRequest, api::MapError, machine::Command},
 };
 
-/// The version from which on the map records losses.
-const LOSS_VERSION: wire::Version = wire::Version(6);
 /// How long a recovery counts as blocked after its last report.
 const REPORT_LIFETIME: Duration = Duration::from_secs(10);
 
@@ -74,7 +68,6 @@ impl MapServer {
                 }
                 self.decide(|it, view| it.blocked_recoveries.record(view, session, volume, servers))
             }
-            _ if self.map.log.version() < LOSS_VERSION => Err(no_losses()),
             LossRequest::Accept(loss) => {
                 let (session, now) = (loss.session, self.world.clock.wall().seconds);
                 let loss = JournalLoss { accepted_at: Some(now), ..loss };

@@ -95,8 +95,8 @@ impl Fences {
 }
 
 impl MapServer {
-    /// See [`crate::map::MapService::fence_and_flush`].
-    pub(super) async fn run_fence(&self, session: Fence, deadline: Time) -> Result<bool, MapError> {
+    /// See [`crate::map::MapService::fence`].
+    pub(super) async fn run_fence(&self, session: Fence, deadline: Time) -> Result<(), MapError> {
         self.check_leader(deadline).await?;
         let number = self.propose(&Command::Fence(session), deadline).await?;
         let new = FenceProgress { since: self.world.clock.now(), confirmed_by: BTreeSet::new() };
@@ -133,10 +133,7 @@ impl MapServer {
         }
         // The confirmations count only if this node is still the leader.
         self.map.log.barrier(deadline).await?;
-        let mut leader = self.leader.lock();
-        leader.fences.0.remove(&session);
-        let flushes =
-            |(server, _)| leader.leases.servers.get(&server).is_some_and(|it| it.knows_epochs);
-        Ok(self.map.active_servers().into_iter().all(flushes))
+        self.leader.lock().fences.0.remove(&session);
+        Ok(())
     }
 }

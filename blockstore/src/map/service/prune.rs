@@ -11,8 +11,6 @@ use crate::{
     protocol::link::{FenceWatermark, Verdict},
 };
 
-/// The version from which on the map knows [`Command::EndSessions`].
-const END_SESSIONS_VERSION: wire::Version = wire::Version(6);
 /// The leases between two prunings of less than a batch. Each pruning sends an update to all servers.
 const PRUNE_INTERVAL_LEASES: u32 = 2;
 
@@ -41,8 +39,7 @@ impl MapServer {
     pub(super) async fn prune_fences(&self, deadline: Time) -> Result<(), MapError> {
         let Some((batch, watermark)) = self.ended_sessions() else { return Ok(()) };
         let now = self.world.clock.now();
-        let can_end_sessions =
-            self.map.log.version() >= END_SESSIONS_VERSION && !Bug::KeepEndedSessions.is_enabled();
+        let can_end_sessions = !Bug::KeepEndedSessions.is_enabled();
         let is_time = can_end_sessions && now >= self.leader.lock().next_pruning;
         let is_due = self.map.read(|map| {
             map.fences.count_covered(&watermark) >= batch || (is_time && map.lags(&watermark))

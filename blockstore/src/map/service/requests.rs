@@ -3,13 +3,11 @@
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use world::notes::{Topic, note};
-use world::{Address, Time};
+use world::Time;
 
 use super::{
-    MapServer, disks, duplicates, handover, machines,
+    MapServer, handover, machines,
     peer_reports::{PeerReport, Symptom},
-    reports,
     room::Target,
 };
 use crate::{
@@ -18,7 +16,7 @@ use crate::{
     map::{
         api::{
             Change, MapError, MapReply, MapRequest, MapService, MapView, Publication, ServerInfo,
-            ViewUpdate, needs_upgrade,
+            ViewUpdate,
         },
         codec::follow,
         machine::{Command, Map},
@@ -29,10 +27,7 @@ use crate::{
         empty_disk::{DiskReport, DiskVerdict},
         identity::{Claim, MapStatus},
         journal_loss::LossRequest,
-        link::{
-            Call, Checked, Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Notice, Registration,
-            Verdict,
-        },
+        link::{Call, Checked, Notice, Verdict},
         machines::{MachineReport, MachineStatus},
         settings::{Rates, Setting},
     },
@@ -40,112 +35,7 @@ use crate::{
 };
 
 #[async_trait]
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
 impl MapService for MapServer {
-    async fn register(
-        &self,
-        registration: Registration,
-        deadline: Time,
-    ) -> Result<Incarnation, MapError> {
-        self.check_leader(deadline).await?;
-        if matches!(registration.address, Address::Name { .. })
-            && let Some(reason) = self.map.needs_upgrade("advertising a host name")
-        {
-            return Err(MapError::NotYet(reason));
-        }
-        self.decide(|it, view| {
-            it.processes.check_not_running(&mut it.leases, view, &registration)
-        })?;
-        self.map.read(|map| disks::check_new_directory(map, &self.journals, &registration))?;
-        self.check_not_excluded(&registration, deadline).await?;
-        self.check_not_in_maintenance(&registration, deadline).await?;
-        let (server, space) = (registration.server, registration.space);
-        self.keep_copies_of(server, deadline).await?;
-        let address = registration.address.clone();
-        let number = self.propose(&Command::Register(registration), deadline).await?;
-        let incarnation = Incarnation(number);
-        tracing::info!(%server, %address, incarnation = number, "block server joined");
-        note(Topic::Server, format!("block server {server} ({address}) has joined its chains"));
-        self.update_lease(server, incarnation, |lease| lease.space = Some(space))?;
-        self.decide(|leader, view| {
-            leader.waiting.remove(server);
-            // The other servers of this host may now share their space with this one.
-            let host_of = |id| view.map.servers.get(&id)?.address.as_ref().map(Address::host);
-            leader
-                .leases
-                .request_reports(view, |id| id != server && host_of(id) == Some(address.host()));
-        });
-        Ok(incarnation)
-    }
-
-    async fn heartbeat(
-        &self,
-        heartbeat: Heartbeat,
-        deadline: Time,
-    ) -> Result<LeaseGrant, MapError> {
-        let received = self.world.clock.now();
-        self.check_leader(deadline).await?;
-        self.map.log.barrier(deadline).await?;
-        self.map.check(heartbeat.server, heartbeat.incarnation)?;
-        let groups = self.map.read(|map| reports::unrecorded_resyncs(map, &heartbeat));
-        if !groups.is_empty() {
-            let (server, incarnation) = (heartbeat.server, heartbeat.incarnation);
-            self.propose(&Command::Resynced { server, incarnation, groups }, deadline).await?;
-        }
-        let groups = self.map.read(|map| reports::unrecorded_joiners(map, &heartbeat.ready));
-        if !groups.is_empty() {
-            let (server, incarnation) = (heartbeat.server, heartbeat.incarnation);
-            self.propose(&Command::Ready { server, incarnation, groups }, deadline).await?;
-        }
-        let now = self.world.clock.now();
-        let until = now + self.config.lease;
-        {
-            let mut leader = self.leader.lock();
-            leader.leases.backlog.record(heartbeat.server, heartbeat.owed, now);
-            leader.space.note_report();
-        }
-        let mut knows_epochs = false;
-        self.update_lease(heartbeat.server, heartbeat.incarnation, |lease| {
-            lease.until = until;
-            knows_epochs = lease.knows_epochs;
-            lease.known = heartbeat.known;
-            lease.confirmed = lease.confirmed.max(heartbeat.confirmed);
-            (lease.space, lease.report.received) = (Some(heartbeat.space), received);
-            lease.dirty = heartbeat.dirty_bytes;
-            lease.is_collecting = heartbeat.is_collecting;
-            lease.stored = heartbeat.stored.or(lease.stored);
-        })?;
-        if !knows_epochs {
-            self.map.check_without_epochs(heartbeat.server)?;
-        }
-        // Read the map after renewing the lease, so that the lease comes with every earlier fence.
-        let news = self
-            .map
-            .with_index(|map, index| index.update_for(map, heartbeat.server, heartbeat.known));
-        let rate = self.map.read(|map| map.settings.rates.repair).unwrap_or(self.config.rate);
-        let margins = self.decide(|leader, view| {
-            Target::new(&leader.leases, view, heartbeat.server).map(|target| target.margins())
-        });
-        Ok(LeaseGrant { lease: self.config.lease, news, rate, margins })
-    }
-
-    async fn news(
-        &self,
-        server: ServerId,
-        incarnation: Incarnation,
-        known: KnownVersions,
-        deadline: Time,
-    ) -> Result<Option<MapUpdate>, MapError> {
-        self.check_leader(deadline).await?;
-        self.update_lease(server, incarnation, |lease| {
-            (lease.known, lease.report.polls_until) = (known, deadline);
-        })?;
-        let poll = duplicates::OpenPoll { leader: &self.leader, server, deadline };
-        let update = self.wait_for_update(server, incarnation, known, deadline).await;
-        poll.finish();
-        update
-    }
-
     async fn confirm(
         &self,
         server: ServerId,
@@ -175,10 +65,6 @@ impl MapService for MapServer {
     }
 
     async fn fence(&self, session: Fence, deadline: Time) -> Result<(), MapError> {
-        self.run_fence(session, deadline).await.map(drop)
-    }
-
-    async fn fence_and_flush(&self, session: Fence, deadline: Time) -> Result<bool, MapError> {
         self.run_fence(session, deadline).await
     }
 
@@ -212,7 +98,6 @@ impl MapService for MapServer {
                 Ok(Verdict::Accepted)
             }
             Notice::AbandonedJournal(session) => Ok(self.judge_abandoned_journal(session)),
-            Notice::RunsEarlierRelease => self.note_earlier_release(sender),
         }
     }
 
@@ -328,7 +213,11 @@ impl MapService for MapServer {
                 let max_age = Duration::from_nanos(nanos);
                 follow::publication(self.serve_reader(Volume(volume), max_age, deadline).await?)
             }
-            _ => return Err(needs_upgrade("this request")),
+            _ => {
+                return Err(MapError::Refused(
+                    "the coordinator does not know this request: upgrade it".to_owned(),
+                ));
+            }
         };
         Ok(MapReply(Some(reply)))
     }
@@ -344,7 +233,7 @@ impl MapService for MapServer {
 
     async fn mark_formatted(&self, deadline: Time) -> Result<(), MapError> {
         self.check_leader_or_refuse(deadline).await?;
-        if self.map.read(|map| map.history.is_none() || map.is_formatted()) {
+        if self.map.read(Map::is_formatted) {
             return Ok(());
         }
         self.propose(&Command::MarkFormatted, deadline).await.map(drop)

@@ -22,8 +22,6 @@ use crate::{
     },
 };
 
-/// The version from which on the map records the versions of the disks.
-const DISK_VERSIONS_VERSION: wire::Version = wire::Version(6);
 /// Limit on the commands that record disk versions.
 const MAX_COMMANDS_PER_LEASE: u32 = 20;
 /// How long a server counts as waiting after its last attempt to register.
@@ -82,7 +80,7 @@ impl MapServer {
     /// Records the disk versions of all servers with one command, because each command wakes the clients.
     pub(super) async fn record_disk_versions(&self, deadline: Time) -> Result<(), MapError> {
         let reports = self.decide(|it, view| new_disk_versions(&it.leases, view.map));
-        if reports.is_empty() || self.map.log.version() < DISK_VERSIONS_VERSION {
+        if reports.is_empty() {
             return Ok(());
         }
         self.propose(&Command::RecordDiskVersions(reports), deadline).await.map(drop)

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     ids::ServerId,
-    map::{Change, MapClient, MapError, MapServer, MapService, api::check_disk_from_servers},
+    map::{MapClient, MapError, MapServer, MapService},
     protocol::{
         empty_disk::{DiskReport, DiskVerdict, EmptyDiskPolicy, EmptyDiskPolicy::*},
         link::{KnownVersions, Registration, RestartState},
@@ -111,22 +111,6 @@ async fn two_disks_with_a_journal_quorum_are_not_replaced() {
     assert!(matches!(register_empty(&map, 2).await, Err(MapError::NotYet(_))));
     map.register(registration(1, 2, true), Time::NEVER).await.unwrap();
     assert!(starts(&map, report(2, ReplaceIfSafe)).await);
-}
-
-#[tokio::test]
-async fn older_leader_allows_one_automatic_replacement_at_a_time() {
-    let verdict = async |map: &MapServer, server, policy| {
-        check_disk_from_servers(map, &report(server, policy), Time::NEVER).await.ok()
-    };
-    let start = Some(DiskVerdict::Start);
-    let (_, map) = with_down(&[2]).await;
-    let new = Change::Add { server: ServerId(4), weight: 1, domain: String::new() };
-    map.change(new, Time::NEVER).await.unwrap();
-    assert_eq!(verdict(&map, 4, WaitIfUsed).await, start);
-    assert_eq!(verdict(&map, 2, ReplaceIfSafe).await, start);
-    assert_ne!(verdict(&map, 2, WaitIfUsed).await, start);
-    assert_ne!(verdict(&map, 1, ReplaceIfSafe).await, start);
-    assert_ne!(verdict(&with_down(&[1, 2]).await.1, 2, ReplaceIfSafe).await, start);
 }
 
 #[tokio::test]

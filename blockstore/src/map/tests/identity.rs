@@ -2,11 +2,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use async_trait::async_trait;
-use bytes::Bytes;
-use futures_util::stream::BoxStream;
-use parking_lot::Mutex;
-use wire::Version;
 use world::{Time, World};
 
 use super::{format, registration, running, three};
@@ -137,31 +132,6 @@ fn use_of_a_named_volume_leaves_the_main_volume_to_be_formatted() {
     assert!(!map.is_doubted(Mismatch::UnknownServer, ServerId(9), 9));
 }
 
-/// A log whose replicas know a version that the test chooses.
-struct Versioned(SoloLog, Mutex<Version>);
-
-#[async_trait]
-impl Log for Versioned {
-    async fn propose(&self, command: Bytes, deadline: Time) -> Result<Bytes, MapError> {
-        self.0.propose(command, deadline).await
-    }
-    async fn barrier(&self, deadline: Time) -> Result<(), MapError> {
-        self.0.barrier(deadline).await
-    }
-    fn look(&self, look: &mut dyn FnMut(&Map)) {
-        self.0.look(look);
-    }
-    fn lead(&self) -> Result<u64, MapError> {
-        self.0.lead()
-    }
-    fn moves(&self) -> BoxStream<'static, ()> {
-        self.0.moves()
-    }
-    fn version(&self) -> Version {
-        *self.1.lock()
-    }
-}
-
 fn service(log: Arc<dyn Log>) -> Arc<MapServer> {
     let config = MapConfig {
         cluster: 7,
@@ -187,14 +157,19 @@ async fn register(map: &MapServer, server: u64, recorded: Option<Stamp>) -> Chec
 const FOREIGN: Stamp = Stamp { map: 1, epoch: 1, version: 9 };
 
 #[tokio::test]
-async fn map_id_requires_version_5() {
-    let log = Arc::new(Versioned(SoloLog::new(), Mutex::new(Version(4))));
-    let map = service(log.clone());
-    assert_eq!(register(&map, 1, None).await.stamp, None);
-    map.mark_formatted(Time::NEVER).await.unwrap();
-    log.look(&mut |map| assert_eq!(map.history, None));
-    *log.1.lock() = Version(5);
-    assert!(map.status(Time::NEVER).await.unwrap().stamp.is_some());
+async fn leader_that_inherits_a_map_weighs_it_by_size_only_if_it_is_new() {
+    for is_new in [true, false] {
+        let log = Arc::new(SoloLog::new());
+        let format =
+            Command::Format { cluster: 7, servers: three(), replication: 3, bits: GroupBits(3) };
+        let used = (!is_new).then(|| Command::Register(registration(1, 1, true)));
+        for command in [format].iter().chain(&used) {
+            log.propose(encode_command(command, None), Time::NEVER).await.unwrap();
+        }
+        log.look(&mut |map| assert_eq!(map.history, None));
+        assert!(register(&service(log.clone()), 2, None).await.stamp.is_some());
+        log.look(&mut |map| assert_eq!(map.settings.weighs_by_size, is_new));
+    }
 }
 
 #[tokio::test]
@@ -259,4 +234,14 @@ async fn process_of_another_map_gets_no_lease() {
     let error = map.checked(claim, Call::Heartbeat(report), Time::NEVER).await.unwrap_err();
     assert!(error.to_string().contains("start the server again"), "{error}");
     assert_eq!(map.status(Time::NEVER).await.unwrap().refusals, []);
+}
+
+#[test]
+fn unknown_command_is_not_skipped() {
+    let known = encode_command(&Command::KeepCopies, None);
+    // The format byte, and field 1000 with the number 1.
+    let unknown = [known[0], 0xc0, 0x3e, 1];
+    let apply =
+        |entry: &[u8]| replica::StateMachine::apply(&mut Map::default(), replica::Index(1), entry);
+    assert!(apply(&known).is_ok() && apply(&unknown).is_err());
 }

@@ -47,7 +47,7 @@ async fn clone_with_the_same_address_is_refused_and_named() {
     let (clock, map) = solo();
     clock.advance(LEASE);
     register_three(&map).await;
-    let mut poll = map.news(ServerId(1), Incarnation(1), NEWEST, Time::NEVER);
+    let mut poll = Box::pin(map.news(ServerId(1), Incarnation(1), NEWEST, Time::NEVER));
     assert!(poll.as_mut().now_or_never().is_none());
     let clone = || map.register(registration(1, 2, false), Time::NEVER);
     assert!(is_delayed(&clone().await));
@@ -85,7 +85,8 @@ async fn restart_waits_only_while_its_predecessor_may_answer() {
     let (clock, map) = solo();
     clock.advance(LEASE);
     register_three(&map).await;
-    let mut polls = [1, 2].map(|id| map.news(ServerId(id), Incarnation(1), NEWEST, Time::NEVER));
+    let mut polls =
+        [1, 2].map(|id| Box::pin(map.news(ServerId(id), Incarnation(1), NEWEST, Time::NEVER)));
     assert!(polls.iter_mut().all(|poll| poll.as_mut().now_or_never().is_none()));
     let [closed, _silent] = polls;
     drop(closed);

@@ -10,6 +10,10 @@ use world::{
 };
 
 use super::{registration, three};
+use crate::protocol::{
+    identity::Claim,
+    link::{Answer, Call},
+};
 use crate::{
     disk::{Fence, Space, SpaceRequest},
     ids::{GroupBits, Incarnation, ServerId},
@@ -271,7 +275,7 @@ async fn long_poll_ends_on_change_or_deadline() {
     register_three(&map).await;
     let known = KnownVersions { map: 4, fences: 0 };
     let deadline = Time::ZERO + Duration::from_secs(1);
-    let mut news = map.news(ServerId(1), Incarnation(1), known, deadline);
+    let mut news = Box::pin(map.news(ServerId(1), Incarnation(1), known, deadline));
     assert!(news.as_mut().now_or_never().is_none());
     clock.advance(Duration::from_secs(1));
     assert_eq!(news.await, Ok(None));
@@ -291,7 +295,11 @@ async fn grpc_client_reaches_the_leader() {
     let address = world::Address::Unix(directory.path().join("map"));
     let cluster = wire::ClusterId(7);
     let me = wire::Identity::new(cluster, wire::NodeId(1), wire::Role::Coordinator);
-    let server = wire::Server::new(&world, me).service(MapRpc::serve(&world, map.clone()));
+    let server = wire::Server::new(&world, me).service(MapRpc::serve(
+        &world,
+        map.clone(),
+        Arc::new(|_| None),
+    ));
     let serving = server.serve(&address).await.unwrap();
     let other = wire::Identity::new(cluster, wire::NodeId(3), wire::Role::Block);
     let nowhere = world::Address::Unix(directory.path().join("nobody"));
@@ -301,11 +309,16 @@ async fn grpc_client_reaches_the_leader() {
     ];
     let client = MapClient::new(&world, peers);
     let deadline = || world.clock.now() + DEADLINE;
+    let call = async |call: Call| {
+        let directory = registration(call.server().0, 1, true).directory;
+        let claim = Claim { directory, ..Claim::default() };
+        client.checked(claim, call, deadline()).await.unwrap().answer
+    };
     for server in 1..=3 {
-        client.register(registration(server, 1, true), deadline()).await.unwrap();
+        call(Call::Register(registration(server, 1, true))).await;
     }
-    let granted =
-        client.heartbeat(heartbeat(1, 1, KnownVersions::default(), 0), deadline()).await.unwrap();
+    let answer = call(Call::Heartbeat(heartbeat(1, 1, KnownVersions::default(), 0))).await;
+    let Answer::Granted(granted) = answer else { panic!("{answer:?}") };
     assert_eq!(granted.lease, lease);
     assert_eq!(
         granted.news,
@@ -315,7 +328,7 @@ async fn grpc_client_reaches_the_leader() {
     assert_eq!(Some(view), map.chart(0, deadline()).await.unwrap());
     for server in 1..=3 {
         let known = KnownVersions { map: 4, fences: 1 };
-        client.heartbeat(heartbeat(server, 1, known, 0), deadline()).await.unwrap();
+        call(Call::Heartbeat(heartbeat(server, 1, known, 0))).await;
         let (server, incarnation) = (ServerId(server), Incarnation(1));
         client.confirm_fences(server, incarnation, 1, deadline()).await.unwrap();
     }
@@ -327,8 +340,7 @@ async fn grpc_client_reaches_the_leader() {
     assert_eq!(servers.len(), 3);
     assert_eq!(servers[2].state, ServerState::Up);
     let known = KnownVersions { map: 4, fences: 1 };
-    let news = client.news(ServerId(1), Incarnation(1), known, deadline()).await;
-    assert_eq!(news, Ok(None));
+    assert_eq!(call(Call::News(ServerId(1), Incarnation(1), known)).await, Answer::News(None));
     drop(serving);
 }
 

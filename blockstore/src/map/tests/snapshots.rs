@@ -1,59 +1,21 @@
-//! Snapshots beside block servers of version 4, and the expiry of published ones.
+//! The leader's upkeep of snapshots: spare epochs and expiry.
 
 use std::time::Duration;
 
 use world::Time;
 
-use super::{
-    registration,
-    service::{LEASE, heartbeat, register_three, solo},
-};
+use super::service::{register_three, solo};
 use crate::{
     disk::Fence,
-    ids::{Incarnation, ServerId},
-    map::{MAIN, MapError, MapServer, MapService, ReplicaReport},
-    protocol::{
-        identity::Claim,
-        link::{Call, KnownVersions, Notice, Verdict},
-    },
+    map::{MAIN, MapService, ReplicaReport},
     snapshot::{Command, VolumeCommand, published_name},
 };
-
-async fn report_upgrade(map: &MapServer, server: u64) {
-    let directory = registration(server, 1, true).directory;
-    let claim = Claim { directory, knows_epochs: true, ..Claim::default() };
-    let call = Call::Heartbeat(heartbeat(server, 1, KnownVersions::default(), 0));
-    map.checked(claim, call, Time::NEVER).await.unwrap();
-}
-
-#[tokio::test]
-async fn snapshots_and_version_4_servers_exclude_each_other() {
-    let (clock, map) = solo();
-    clock.advance(Duration::from_millis(1));
-    register_three(&map).await;
-    let begin = Command::Begin { session: Fence(1), name: "a".into(), period: None, created: 0 };
-    for server in 1..=3 {
-        let refused = map.snapshot(MAIN, begin.clone(), Time::NEVER).await;
-        let expected = format!("block server {server} runs a release without snapshots");
-        assert!(matches!(&refused, Err(MapError::Refused(it)) if it.contains(&expected)));
-        report_upgrade(&map, server).await;
-    }
-    assert_eq!(map.snapshot(MAIN, begin, Time::NEVER).await.unwrap().snapshots(MAIN).len(), 1);
-
-    clock.advance(LEASE / 2);
-    let _ = map.register(registration(1, 2, true), Time::NEVER).await;
-    let lease = map.heartbeat(heartbeat(1, 2, KnownVersions::default(), 0), Time::NEVER).await;
-    assert!(matches!(&lease, Err(MapError::Refused(it)) if it.contains("upgrade")), "{lease:?}");
-}
 
 #[tokio::test]
 async fn snapshot_for_undoing_is_deleted_after_three_days() {
     let (clock, map) = solo();
     clock.advance(Duration::from_millis(1));
     register_three(&map).await;
-    for server in 1..=3 {
-        report_upgrade(&map, server).await;
-    }
     let change = async |command| map.snapshot(MAIN, command, Time::NEVER).await.unwrap();
     let session = Fence(1);
     let undo = Command::BeginUndo { session, name: "undo".into(), created: 0 };
@@ -70,13 +32,10 @@ async fn snapshot_for_undoing_is_deleted_after_three_days() {
 }
 
 #[tokio::test]
-async fn spare_epochs_and_earlier_block_servers_exclude_each_other() {
+async fn lineage_with_many_gaps_gets_spare_epochs() {
     let (clock, map) = solo();
     clock.advance(Duration::from_millis(1));
     register_three(&map).await;
-    for server in 1..=3 {
-        report_upgrade(&map, server).await;
-    }
     let change = async |command| map.snapshot(MAIN, command, Time::NEVER).await.unwrap();
     let begin =
         |id| Command::Begin { session: Fence(id), name: id.to_string(), period: None, created: 0 };
@@ -91,26 +50,11 @@ async fn spare_epochs_and_earlier_block_servers_exclude_each_other() {
         }
         map.local_catalog().has_spare_epochs()
     };
-    let report_earlier_release = async |start| {
-        let sender = (ServerId(1), Incarnation(start));
-        map.notify(sender, Notice::RunsEarlierRelease, Time::NEVER).await.unwrap()
-    };
-    assert_eq!(report_earlier_release(1).await, Verdict::Accepted);
-    for request in 1..20 {
-        assert!(!add_gap(request).await);
+    assert!(!add_gap(1).await);
+    for request in 2..20 {
+        add_gap(request).await;
     }
-
-    clock.advance(LEASE / 2);
-    map.register(registration(1, 2, false), Time::NEVER).await.unwrap();
-    let claim = Claim {
-        directory: registration(1, 2, false).directory,
-        knows_epochs: true,
-        ..Claim::default()
-    };
-    let call = Call::Heartbeat(heartbeat(1, 2, KnownVersions::default(), 0));
-    map.checked(claim, call, Time::NEVER).await.unwrap();
     assert!(add_gap(20).await);
-    assert_eq!(report_earlier_release(2).await, Verdict::Declined);
 }
 
 #[tokio::test]
@@ -118,9 +62,6 @@ async fn reported_snapshot_outlives_its_successors() {
     let (clock, map) = solo();
     clock.advance(Duration::from_millis(1));
     register_three(&map).await;
-    for server in 1..=3 {
-        report_upgrade(&map, server).await;
-    }
     let published =
         || -> Vec<_> { map.local_catalog().published(MAIN).iter().map(|it| it.handle).collect() };
     for session in (1..=3).map(Fence) {

@@ -202,7 +202,8 @@ async fn refusal_first_refreshes_space_reports() {
     let (clock, map) = service::solo();
     service::register_three(&map).await;
     let known = KnownVersions { map: u64::MAX, fences: 0 };
-    let mut polls = [1, 2, 3].map(|id| map.news(ServerId(id), Incarnation(1), known, Time::NEVER));
+    let mut polls =
+        [1, 2, 3].map(|id| Box::pin(map.news(ServerId(id), Incarnation(1), known, Time::NEVER)));
     assert!(polls.iter_mut().all(|poll| poll.as_mut().now_or_never().is_none()));
     // The last reports say that 50 are free, and a session has written 45 since.
     let mut grant =

@@ -10,9 +10,10 @@ use crate::{
     changes::Comparison,
     ids::{ChainVersion, Group, ServerId, Target, Volume},
     protocol::{
-        extended::{JournalId, JournalOp},
-        message::{Refusal, Service},
-        request::{MemberRequest, OrderedMutation, Read, ServerRequest},
+        journal::{JournalId, JournalOp},
+        message::Refusal,
+        request::{MemberRequest, OrderedMutation, Read, Request},
+        service::LocalService,
     },
 };
 
@@ -20,31 +21,31 @@ use crate::{
 /// the request names a chain version that `server` does not have.
 pub(super) fn check(
     principal: &Principal,
-    request: &ServerRequest,
-    server: &dyn Service,
+    request: &Request,
+    server: &dyn LocalService,
 ) -> Result<Option<Refusal>, Denied> {
     let is_block_server = principal.has(GrantKind::Block);
     let (group, chain) = match request {
-        ServerRequest::Status => return Ok(None),
-        ServerRequest::Ping { .. } | ServerRequest::HasRoom { .. } => {
+        Request::Status => return Ok(None),
+        Request::Ping { .. } | Request::HasRoom { .. } => {
             return principal.require(&[GrantKind::Block], "probe block servers").map(|()| None);
         }
-        ServerRequest::Journal(id, op) => return check_journal(principal, *id, op, server),
-        ServerRequest::ListChanges(list) => {
+        Request::Journal(id, op) => return check_journal(principal, *id, op, server),
+        Request::ListChanges(list) => {
             return check_comparison(principal, list.comparison, server);
         }
-        ServerRequest::Mutate { ticket, mutation, .. } => {
+        Request::Mutate { ticket, mutation, .. } => {
             rights::require_writable_session(principal, ticket.writer.session.0, "write blocks")?;
             // A barrier changes nothing, and the head refuses all other mutations without data.
             let Some(change) = mutation.data() else { return Ok(None) };
             return check_volume(principal, change.volume(), Access::ReadWrite, server);
         }
         // A head flushes the other members, and a member relays a read to the tail.
-        ServerRequest::Member(MemberRequest::Flush { .. }) if is_block_server => return Ok(None),
-        ServerRequest::Member(MemberRequest::Flush { .. }) => {
+        Request::Member(MemberRequest::Flush { .. }) if is_block_server => return Ok(None),
+        Request::Member(MemberRequest::Flush { .. }) => {
             return principal.require(WRITERS, "flush blocks").map(|()| None);
         }
-        ServerRequest::Read(Read { volume, group, chain, .. })
+        Request::Read(Read { volume, group, chain, .. })
             if principal.has_any(READERS) || !is_block_server =>
         {
             principal.require(READERS, "read blocks")?;
@@ -54,10 +55,10 @@ pub(super) fn check(
                 checked => return checked,
             }
         }
-        ServerRequest::Read(Read { group, chain, .. })
-        | ServerRequest::Forward(group, OrderedMutation { chain, .. })
-        | ServerRequest::Applied { group, chain }
-        | ServerRequest::Member(
+        Request::Read(Read { group, chain, .. })
+        | Request::Forward(group, OrderedMutation { chain, .. })
+        | Request::Applied { group, chain }
+        | Request::Member(
             MemberRequest::Digests { group, chain, .. }
             | MemberRequest::List { group, chain, .. }
             | MemberRequest::Fetch { group, chain, .. }
@@ -72,7 +73,7 @@ pub(super) fn check(
 fn check_comparison(
     principal: &Principal,
     comparison: Comparison,
-    server: &dyn Service,
+    server: &dyn LocalService,
 ) -> Result<Option<Refusal>, Denied> {
     principal.require(READERS, "list changed blocks")?;
     match (check_volume(principal, comparison.to, Access::ReadOnly, server)?, comparison.from) {
@@ -86,7 +87,7 @@ fn check_journal(
     principal: &Principal,
     id: JournalId,
     op: &JournalOp,
-    server: &dyn Service,
+    server: &dyn LocalService,
 ) -> Result<Option<Refusal>, Denied> {
     match op {
         JournalOp::Read { by, .. } => {
@@ -110,7 +111,7 @@ fn check_member(
     principal: &Principal,
     group: Group,
     chain: ChainVersion,
-    server: &dyn Service,
+    server: &dyn LocalService,
 ) -> Result<Option<Refusal>, Denied> {
     principal.require(&[GrantKind::Block], "replicate blocks")?;
     let is_sender = |member: &ServerId| principal.grants.contains(&Grant::Block(NodeId(member.0)));
@@ -126,7 +127,7 @@ fn check_volume(
     principal: &Principal,
     volume: Volume,
     access: Access,
-    server: &dyn Service,
+    server: &dyn LocalService,
 ) -> Result<Option<Refusal>, Denied> {
     let name = match volume.target() {
         Target::Base if volume.is_empty_base() => {

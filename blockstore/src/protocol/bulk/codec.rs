@@ -1,4 +1,5 @@
 //! The encoding of requests and replies: a kind, a small header, and a body that is not copied.
+//! The less frequent messages have no header, and a protobuf message as their body.
 //! `wire::Version` covers this format. Decoders check every length against the input, reject
 //! unknown values and never panic.
 
@@ -6,28 +7,22 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::protobuf_codec as protobuf;
 use crate::{
     disk::{BLOCK, Fence, Space},
     ids::{
         BlockId, BlockVersion, ChainVersion, Group, Incarnation, Order, Sequence, ServerId, Volume,
     },
-    protocol::message::{
-        BlockContent, Change, DedupRecord, Discard, Freshness, MAX_BODY, Refusal, Reply, Request,
-        ServerStatus, Ticket, Tombstone, Write, Writer,
+    protocol::{
+        message::{
+            BlockContent, Change, DedupRecord, Discard, Freshness, MAX_BODY, Malformed, Refusal,
+            ServerStatus, Ticket, Tombstone, Write, Writer,
+        },
+        mutation::Mutation,
+        mutation_codec::{decode_mutation, encode_mutation},
+        request::{MemberRequest, OrderedMutation, Read, Reply, Request},
     },
 };
-
-/// The bytes are not a valid message.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("malformed block message")]
-pub struct Malformed;
-
-impl Malformed {
-    /// Decodes the reason of a refusal. Every release refuses a request that it does not know in this way.
-    pub(crate) fn from_reason(reason: &str) -> Option<Self> {
-        (reason == "malformed block message").then_some(Self)
-    }
-}
 
 /// The kind of [`Reply::Data`].
 pub(super) const DATA_REPLY: u16 = 101;
@@ -111,9 +106,9 @@ impl Encoder {
         })
     }
 
-    /// Writes the header fields of a change, and returns its body.
-    fn change(&mut self, change: &Change) -> Bytes {
-        match change {
+    /// Writes the header fields of a mutation, and returns its body.
+    fn mutation(&mut self, mutation: &Mutation) -> Bytes {
+        match &*encode_mutation(mutation) {
             Change::Write(write) => {
                 self.u8(0).u64(write.volume.0).u64(write.offset).u8(u8::from(write.durable));
                 self.u8(u8::from(write.condition.is_some()));
@@ -269,47 +264,57 @@ pub fn encode_request(request: &Request) -> (u16, Bytes, Bytes) {
     let mut encoder = Encoder::default();
     let mut body = Bytes::new();
     let kind = match request {
-        Request::Read { group, chain, volume, offset, length, freshness } => {
+        Request::Read(Read { group, chain, volume, offset, length, freshness }) => {
             encoder.chain(*group, *chain).u64(volume.0).u64(*offset).u32(*length);
             encoder.freshness(*freshness);
             1
         }
-        Request::Mutate { group, chain, ticket, change } => {
-            body = encoder.chain(*group, *chain).ticket(ticket).change(change);
+        Request::Mutate { group, chain, ticket, mutation } => {
+            body = encoder.chain(*group, *chain).ticket(ticket).mutation(mutation);
             2
         }
-        Request::Flush { groups } => {
+        Request::Member(MemberRequest::Flush { groups }) => {
             encoder.list(groups, |encoder, (group, chain)| {
                 encoder.chain(*group, *chain);
             });
             3
         }
-        Request::Forward { group, chain, order, ticket, change } => {
-            body = encoder.chain(*group, *chain).u64(order.0).ticket(ticket).change(change);
+        Request::Forward(group, OrderedMutation { chain, order, ticket, mutation }) => {
+            body = encoder.chain(*group, *chain).u64(order.0).ticket(ticket).mutation(mutation);
             4
         }
         Request::Applied { group, chain } => {
             encoder.chain(*group, *chain);
             5
         }
-        Request::List { group, chain, after } => {
+        Request::Member(MemberRequest::List { group, chain, chunks: None, after }) => {
             encoder.chain(*group, *chain).u8(u8::from(after.is_some()));
             encoder.block(after.unwrap_or_default());
             6
         }
-        Request::Fetch { group, chain, block } => {
+        Request::Member(MemberRequest::Fetch { group, chain, block }) => {
             encoder.chain(*group, *chain).block(*block);
             7
         }
-        Request::Install { group, chain, block, content } => {
+        Request::Member(MemberRequest::Install { group, chain, block, content }) => {
             body = encoder.chain(*group, *chain).block(*block).content(content);
             8
         }
-        Request::Serve { group, chain, seen } => {
+        Request::Member(MemberRequest::Serve { group, chain, seen }) => {
             encoder.chain(*group, *chain).dedup_records(seen);
             9
         }
         Request::Status => 10,
+        Request::Member(MemberRequest::Digests { group, chain, level, ranges }) => {
+            return protobuf::list_digests(*group, *chain, *level, ranges);
+        }
+        Request::Member(MemberRequest::List { group, chain, chunks: Some(hashes), after }) => {
+            return protobuf::list_chunks(*group, *chain, hashes.clone(), *after);
+        }
+        Request::Journal(id, op) => return protobuf::journal(*id, op.clone()),
+        Request::ListChanges(list) => return protobuf::list_changes(*list),
+        Request::Ping { is_padded } => return protobuf::ping(*is_padded),
+        Request::HasRoom { may_use_reserve } => return protobuf::has_room(*may_use_reserve),
     };
     (kind, encoder.0.into(), body)
 }
@@ -319,13 +324,16 @@ pub fn encode_request(request: &Request) -> (u16, Bytes, Bytes) {
 /// # Errors
 /// [`Malformed`].
 pub fn decode_request(kind: u16, header: &[u8], body: Bytes) -> Result<Request> {
+    if kind == protobuf::REQUEST {
+        return protobuf::decode_request(body);
+    }
     if body.len() > MAX_BODY {
         return Err(Malformed);
     }
     let mut decoder = Decoder(header);
     if kind == 3 {
         let groups = decoder.list(12, Decoder::group)?;
-        return decoder.finish(Request::Flush { groups });
+        return decoder.finish(Request::Member(MemberRequest::Flush { groups }));
     }
     if kind == 10 {
         return decoder.finish(Request::Status);
@@ -335,31 +343,40 @@ pub fn decode_request(kind: u16, header: &[u8], body: Bytes) -> Result<Request> 
         1 => {
             let (volume, offset, length) = (Volume(decoder.u64()?), decoder.u64()?, decoder.u32()?);
             let freshness = decoder.freshness()?;
-            Request::Read { group, chain, volume, offset, length, freshness }
+            Request::Read(Read { group, chain, volume, offset, length, freshness })
         }
         2 => Request::Mutate {
             group,
             chain,
             ticket: decoder.ticket()?,
-            change: decoder.change(body)?,
+            mutation: decode_mutation(decoder.change(body)?),
         },
         4 => {
             let order = Order(decoder.u64()?);
-            let (ticket, change) = (decoder.ticket()?, decoder.change(body)?);
-            Request::Forward { group, chain, order, ticket, change }
+            let ticket = decoder.ticket()?;
+            let change = decoder.change(body)?;
+            Request::Forward(
+                group,
+                OrderedMutation { chain, order, ticket, mutation: decode_mutation(change) },
+            )
         }
         5 => Request::Applied { group, chain },
         6 => {
             let has_cursor = decoder.flag()?;
             let block = decoder.block()?;
-            Request::List { group, chain, after: has_cursor.then_some(block) }
+            Request::Member(MemberRequest::List {
+                group,
+                chain,
+                chunks: None,
+                after: has_cursor.then_some(block),
+            })
         }
-        7 => Request::Fetch { group, chain, block: decoder.block()? },
+        7 => Request::Member(MemberRequest::Fetch { group, chain, block: decoder.block()? }),
         8 => {
             let (block, content) = (decoder.block()?, decoder.content(body)?);
-            Request::Install { group, chain, block, content }
+            Request::Member(MemberRequest::Install { group, chain, block, content })
         }
-        9 => Request::Serve { group, chain, seen: decoder.dedup_records()? },
+        9 => Request::Member(MemberRequest::Serve { group, chain, seen: decoder.dedup_records()? }),
         _ => return Err(Malformed),
     };
     decoder.finish(request)
@@ -425,6 +442,13 @@ pub fn encode_reply(reply: &Reply) -> (u16, Bytes, Bytes) {
             encode_refusal(&mut encoder, refusal);
             107
         }
+        Reply::Digests(digests) => return protobuf::digests(digests),
+        Reply::Batches { batches, more, copied } => {
+            return protobuf::batches(batches, *more, *copied);
+        }
+        Reply::UnknownJournal => return protobuf::unknown_journal(),
+        Reply::Changes(page) => return protobuf::changes(page),
+        Reply::Latency { sync, is_padded } => return protobuf::latency(*sync, *is_padded),
     };
     (kind, encoder.0.into(), out)
 }
@@ -451,6 +475,9 @@ fn encode_refusal(encoder: &mut Encoder, refusal: &Refusal) {
 /// # Errors
 /// [`Malformed`].
 pub fn decode_reply(kind: u16, header: &[u8], body: Bytes) -> Result<Reply> {
+    if kind == protobuf::REPLY {
+        return protobuf::decode_reply(body);
+    }
     if body.len() > MAX_BODY {
         return Err(Malformed);
     }

@@ -7,6 +7,10 @@ use wire::{ClusterId, NodeId, Role};
 use world::testing::DEADLINE;
 
 use super::*;
+use crate::protocol::{
+    mutation::Mutation,
+    request::{MemberRequest, OrderedMutation},
+};
 use crate::{
     disk::Fence,
     ids::{BlockId, BlockVersion, ChainVersion, Group, Order, Sequence, Volume},
@@ -38,19 +42,39 @@ fn requests() -> Vec<Request> {
     let (change, order) = (Change::Write(write), Order(9));
     let bounded = Freshness::Bounded(Duration::from_millis(1500));
     vec![
-        Request::Read { group, chain, volume, offset, length: 512, freshness: Freshness::Any },
-        Request::Mutate { group, chain, ticket: ticket(), change: change.clone() },
-        Request::Mutate { group, chain, ticket: ticket(), change: Change::Discard(discard) },
-        Request::Flush { groups: vec![(group, chain), (Group(1), chain)] },
-        Request::Forward { group, chain, order, ticket: ticket(), change },
+        Request::Read(Read {
+            group,
+            chain,
+            volume,
+            offset,
+            length: 512,
+            freshness: Freshness::Any,
+        }),
+        Request::Mutate {
+            group,
+            chain,
+            ticket: ticket(),
+            mutation: Mutation::Data(change.clone()),
+        },
+        Request::Mutate {
+            group,
+            chain,
+            ticket: ticket(),
+            mutation: Mutation::Data(Change::Discard(discard)),
+        },
+        Request::Member(MemberRequest::Flush { groups: vec![(group, chain), (Group(1), chain)] }),
+        Request::Forward(
+            group,
+            OrderedMutation { chain, order, ticket: ticket(), mutation: Mutation::Data(change) },
+        ),
         Request::Applied { group, chain },
-        Request::List { group, chain, after: Some(block) },
-        Request::List { group, chain, after: None },
-        Request::Fetch { group, chain, block },
-        Request::Install { group, chain, block, content },
-        Request::Serve { group, chain, seen: vec![seen] },
+        Request::Member(MemberRequest::List { group, chain, chunks: None, after: Some(block) }),
+        Request::Member(MemberRequest::List { group, chain, chunks: None, after: None }),
+        Request::Member(MemberRequest::Fetch { group, chain, block }),
+        Request::Member(MemberRequest::Install { group, chain, block, content }),
+        Request::Member(MemberRequest::Serve { group, chain, seen: vec![seen] }),
         Request::Status,
-        Request::Read { group, chain, volume, offset, length: 512, freshness: bounded },
+        Request::Read(Read { group, chain, volume, offset, length: 512, freshness: bounded }),
     ]
 }
 
@@ -132,7 +156,7 @@ proptest! {
     ) {
         let body = Bytes::from(body);
         let _ = decode_reply(kind, &header, body.clone());
-        if let Ok(Request::Mutate { change, .. }) = decode_request(kind, &header, body) {
+        if let Ok(Request::Mutate { mutation: Mutation::Data(change), .. }) = decode_request(kind, &header, body) {
             let _ = change.check();
         }
     }
@@ -144,15 +168,29 @@ struct Echo;
 impl Service for Echo {
     async fn call(&self, request: Request, _deadline: Time) -> Result<Reply, Unanswered> {
         Ok(match request {
-            Request::Mutate { change: Change::Write(write), .. } => {
+            Request::Mutate { mutation: Mutation::Data(Change::Write(write)), .. } => {
                 Reply::Data { chain: ChainVersion(1), sums: write.sums, body: write.body }
             }
             _ => Reply::Refused(Refusal::Misplaced),
         })
     }
 
-    async fn read_unverified(&self, _: Request, _deadline: Time) -> Result<Reply, Unanswered> {
+    async fn read_unverified(&self, _: Read, _deadline: Time) -> Result<Reply, Unanswered> {
         Ok(Reply::Refused(Refusal::Garbled))
+    }
+}
+
+impl LocalService for Echo {
+    fn chain_members(&self, _: Group, _: ChainVersion) -> Result<Vec<ServerId>, Refusal> {
+        unreachable!()
+    }
+
+    fn is_fenced(&self, _: Fence) -> bool {
+        unreachable!()
+    }
+
+    fn volume_name(&self, _: Volume) -> Result<String, Refusal> {
+        unreachable!()
     }
 }
 
@@ -163,8 +201,8 @@ async fn remote_and_local_calls_agree() {
     let dir = tempfile::tempdir().unwrap();
     let address = Address::Unix(dir.path().join("s"));
     let listener = world.net.listen(&address).await.unwrap();
-    let service: Arc<dyn Service> = Arc::new(Echo);
-    let adapter = Arc::new(BulkService::new(&world, Arc::clone(&service)));
+    let service = Arc::new(Echo);
+    let adapter = Arc::new(BulkService::new(&world, service.clone()));
     let serving = wire::bulk::serve(&world, me, listener, adapter);
     let pool = ConnectionPool::new(&world, me);
     let peer = pool.dial(ServerId(1), &address);
@@ -177,8 +215,11 @@ async fn remote_and_local_calls_agree() {
     assert!(matches!(local, Reply::Data { .. }));
     let mount = ConnectionPool::new(&world, Identity { role: Role::Mount, ..me });
     let mount = mount.dial(ServerId(1), &address);
-    let read = requests().into_iter().find(|it| matches!(it, Request::Read { .. })).unwrap();
-    assert_eq!(mount.call(read.clone(), deadline).await, Ok(Reply::Refused(Refusal::Misplaced)));
+    let Request::Read(read) = requests()[0] else { panic!("a read") };
+    assert_eq!(
+        mount.call(Request::Read(read), deadline).await,
+        Ok(Reply::Refused(Refusal::Misplaced))
+    );
     assert_eq!(mount.read_unverified(read, deadline).await, Ok(Reply::Refused(Refusal::Garbled)));
     for request in requests() {
         let refused = mount.call(request.clone(), deadline).await.unwrap();
@@ -205,17 +246,23 @@ async fn pool_drops_the_routes_of_old_addresses() {
 #[test]
 fn ten_year_tickets_and_orders_survive_encoding() {
     for start in COUNTER_STARTS {
-        let request = Request::Forward {
-            group: Group(1),
-            chain: ChainVersion(start + 2),
-            order: Order(start + 3),
-            ticket: Ticket {
-                sequence: Sequence(start + 5),
-                floor: Sequence(start + 4),
-                ..ticket()
+        let request = Request::Forward(
+            Group(1),
+            OrderedMutation {
+                chain: ChainVersion(start + 2),
+                order: Order(start + 3),
+                ticket: Ticket {
+                    sequence: Sequence(start + 5),
+                    floor: Sequence(start + 4),
+                    ..ticket()
+                },
+                mutation: Mutation::Data(Change::Discard(Discard {
+                    volume: Volume(1),
+                    offset: 0,
+                    length: 4096,
+                })),
             },
-            change: Change::Discard(Discard { volume: Volume(1), offset: 0, length: 4096 }),
-        };
+        );
         let (kind, header, body) = encode_request(&request);
         assert_eq!(decode_request(kind, &header, body).unwrap(), request);
     }

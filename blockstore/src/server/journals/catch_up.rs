@@ -11,9 +11,9 @@ use world::Time;
 use super::{JournalFiles, Journals};
 use crate::{
     protocol::{
-        extended::{JournalId, JournalOp},
+        journal::{JournalId, JournalOp},
         link::Member,
-        request::{ServerReply, ServerRequest},
+        request::{Reply, Request},
     },
     timing::PEER_TIMEOUT,
 };
@@ -57,11 +57,10 @@ impl Journals {
     ) -> bool {
         loop {
             let Some(from) = files.table.lock().complete_until(id) else { return true };
-            let read =
-                ServerRequest::Journal(id, JournalOp::Read { from, by: self.context.server });
+            let read = Request::Journal(id, JournalOp::Read { from, by: self.context.server });
             let deadline = self.context.world.clock.now() + PEER_TIMEOUT;
             let (batches, copied) = match self.peers.call(peer, read, deadline).await {
-                Ok(ServerReply::Batches { batches, copied, .. }) if !batches.is_empty() => {
+                Ok(Reply::Batches { batches, copied, .. }) if !batches.is_empty() => {
                     (batches, copied)
                 }
                 reply => return reply.is_ok(),

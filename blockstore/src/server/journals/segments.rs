@@ -23,8 +23,8 @@ use crate::{
     bug::Bug,
     pb,
     protocol::{
-        bulk::extended_codec::{from_journal_record, journal_record},
-        extended::JournalOp,
+        bulk::protobuf_codec::{from_journal_record, journal_record},
+        journal::JournalOp,
         message::checksum,
     },
     store::overlay::PAGE_BYTES,

@@ -5,9 +5,9 @@ use std::{collections::BTreeMap, io};
 use crate::{
     ids::ServerId,
     protocol::{
-        extended::{JournalId, JournalOp},
         inventory::JournalSets,
-        request::ServerReply,
+        journal::{JournalId, JournalOp},
+        request::Reply,
     },
     quorum::{Batch, MAX_BATCH_BYTES},
 };
@@ -136,10 +136,10 @@ impl Table {
     }
 
     /// One page of a replica's batches that end after `from`. A `peer` must hold another replica.
-    pub(super) fn read(&self, id: JournalId, from: u64, peer: Option<ServerId>) -> ServerReply {
+    pub(super) fn read(&self, id: JournalId, from: u64, peer: Option<ServerId>) -> Reply {
         let may_read = |replica: &&Replica| peer.is_none_or(|peer| replica.servers.contains(&peer));
         let Some(replica) = self.replicas.get(&id).filter(may_read) else {
-            return ServerReply::UnknownJournal;
+            return Reply::UnknownJournal;
         };
         let mut rest = replica.batches.values().map(|it| &it.0).filter(|batch| batch.end() > from);
         let (mut batches, mut bytes) = (Vec::new(), 0);
@@ -149,7 +149,7 @@ impl Table {
             bytes += cost(batch);
             batches.push(batch.clone());
         }
-        ServerReply::Batches { batches, more: rest.next().is_some(), copied: replica.copied }
+        Reply::Batches { batches, more: rest.next().is_some(), copied: replica.copied }
     }
 
     /// The position of the first missing batch that precedes a stored one.

@@ -14,8 +14,8 @@ use crate::{
     disk::Fence,
     ids::Volume,
     protocol::{
-        extended::{JournalId, JournalOp},
-        request::ServerReply,
+        journal::{JournalId, JournalOp},
+        request::Reply,
     },
     quorum::Batch,
     ten_years::COUNTER_STARTS,
@@ -54,9 +54,9 @@ async fn reused_segments_keep_the_needed_batches() {
         let stored = |table: &Table| [1, 2, 3].map(|session| table.read(id(session), 0, None));
         assert_eq!(stored(&load().1), stored(&table.lock()), "after batch {number}");
     }
-    let idle = ServerReply::Batches { batches: vec![batch(0)], more: false, copied: 0 };
+    let idle = Reply::Batches { batches: vec![batch(0)], more: false, copied: 0 };
     assert_eq!(load().1.read(id(1), 0, None), idle);
-    assert_eq!(load().1.read(id(3), 0, None), ServerReply::UnknownJournal);
+    assert_eq!(load().1.read(id(3), 0, None), Reply::UnknownJournal);
     assert!(world.disk.list(&directory.path().join("journals")).unwrap().len() <= 5);
 }
 
@@ -114,7 +114,7 @@ async fn segments_continue_at_their_ten_year_generation() {
             let (_, stored) = load();
             assert_eq!(stored.needed_bytes().into_keys().last(), Some(start + number + 1));
             let batches = (0..=number).map(batch).collect();
-            let expected = ServerReply::Batches { batches, more: false, copied: 0 };
+            let expected = Reply::Batches { batches, more: false, copied: 0 };
             assert_eq!(stored.read(id(1), 0, None), expected);
         }
     }

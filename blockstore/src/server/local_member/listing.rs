@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::LocalMember;
 use crate::{
     ids::{BlockId, BlockVersion, ChainVersion, Group},
-    protocol::{extended::MAX_CHUNKS, message::Refusal, request::ServerReply},
+    protocol::{message::Refusal, request::MAX_CHUNKS, request::Reply},
     store::{DigestLevel, HashRange, Store, StoreError},
 };
 
@@ -48,7 +48,7 @@ impl LocalMember {
         chain: ChainVersion,
         chunks: Option<Vec<u64>>,
         after: Option<BlockId>,
-    ) -> Result<ServerReply, Refusal> {
+    ) -> Result<Reply, Refusal> {
         let replica = self.context.replicas.get(group)?;
         let (seen, swept) = {
             let machine = replica.machine.lock();
@@ -72,7 +72,7 @@ impl LocalMember {
         let seen = if more { Vec::new() } else { seen };
         // Tombstones are needed from the first page on.
         let swept = if after.is_some() { Vec::new() } else { swept };
-        Ok(ServerReply::Blocks { chain, blocks, more, seen, swept })
+        Ok(Reply::Blocks { chain, blocks, more, seen, swept })
     }
 }
 

@@ -12,10 +12,9 @@ use crate::{
     },
     ids::{ChainVersion, Group},
     protocol::{
-        extended::MAX_CHUNKS,
         link::Member,
         message::Refusal,
-        request::{MemberRequest, ServerReply},
+        request::{MAX_CHUNKS, MemberRequest, Reply},
     },
     server::replica::ChainReplica,
 };
@@ -45,7 +44,7 @@ impl Members {
         Ok(ListMerger::new(members.len()))
     }
 
-    /// Returns `None` if the member runs version 4, or has too many digests for one reply.
+    /// Returns `None` if the member has too many digests for one reply.
     async fn digests_of(
         &self,
         member: &Member,
@@ -56,7 +55,7 @@ impl Members {
         let ranges = search.ranges.clone();
         let request = MemberRequest::Digests { group, chain, level: search.level, ranges };
         match self.call(member, request).await {
-            Ok(ServerReply::Digests(digests)) => Ok(Some(digests)),
+            Ok(Reply::Digests(digests)) => Ok(Some(digests)),
             Ok(_) | Err((_, Refusal::Invalid(_))) => Ok(None),
             Err(failed) => Err(failed),
         }
@@ -77,7 +76,7 @@ impl Members {
             let chunks = chunks.map(<[u64]>::to_vec);
             let request = MemberRequest::List { group: replica.group, chain, chunks, after };
             match self.call(member, request).await? {
-                ServerReply::Blocks { blocks, more, seen: dedup, swept, .. } => {
+                Reply::Blocks { blocks, more, seen: dedup, swept, .. } => {
                     Ok((position, Page { blocks, more, dedup, tombstones: swept }))
                 }
                 _ => Err((member.clone(), unexpected_reply())),

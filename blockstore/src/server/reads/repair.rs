@@ -10,7 +10,7 @@ use crate::{
     protocol::{
         link::Member,
         message::BlockContent,
-        request::{MemberRequest, ServerReply},
+        request::{MemberRequest, Reply},
     },
     server::{
         context::Context, local_member::LocalMember, members::Members, replica::ChainReplica,
@@ -99,14 +99,13 @@ impl ReadRepair {
         others: &[Member],
     ) -> Option<BlockContent> {
         let own = self.local.fetch(replica.group, chain, block).await;
-        let Ok(ServerReply::Block { mut content, .. }) = own else { return None };
+        let Ok(Reply::Block { mut content, .. }) = own else { return None };
         for other in others {
             if content.lost == 0 {
                 break;
             }
             let request = MemberRequest::Fetch { group: replica.group, chain, block };
-            if let Ok(ServerReply::Block { content: copy, .. }) =
-                self.members.call(other, request).await
+            if let Ok(Reply::Block { content: copy, .. }) = self.members.call(other, request).await
                 && copy.check()
             {
                 content.repair_from(&copy);

@@ -10,9 +10,9 @@ use crate::{
     disk::{BLOCK, CHUNK},
     ids::{BlockVersion, Target},
     protocol::{
-        codec,
         message::{Change, Refusal},
         mutation::Mutation,
+        mutation_codec,
     },
     server::replica::ChainReplica,
     snapshot::{Catalog, Lineage},
@@ -56,7 +56,7 @@ impl Replication {
             Mutation::Barrier(barrier) if barrier.revision > catalog.revision() => {
                 return Err(Refusal::NotReady);
             }
-            Mutation::Barrier(_) | Mutation::GarbageSummary(_) => {
+            Mutation::Barrier(_) => {
                 self.stamps.record().await;
                 Edit::default()
             }
@@ -133,9 +133,11 @@ impl Replication {
         version: BlockVersion,
     ) -> Result<(), StoreError> {
         match &prepared.edit {
-            None => {
-                self.context.store.apply(replica.hashes, &codec::encode_mutation(mutation), version)
-            }
+            None => self.context.store.apply(
+                replica.hashes,
+                &mutation_codec::encode_mutation(mutation),
+                version,
+            ),
             Some(edit) => {
                 edit.apply(&*self.context.store, replica.hashes, version)?;
                 replica.has_changed.store(true, SeqCst);

@@ -1,6 +1,6 @@
 //! Refuses the writes for which any member of a chain has no room.
 //!
-//! Space grants normally stop clients earlier. But an older client counts a scattered write as a
+//! Space grants normally stop clients earlier. But a client may count a scattered write as a
 //! sixteenth of what it takes. Only the head can refuse a write, so a full member applies it and answers
 //! the first attempt with [`Refusal::NoSpace`]. From then on the head asks that member before each write
 //! that adds a block, until the member has room again.
@@ -18,7 +18,7 @@ use crate::{
     protocol::{
         message::{Change, Refusal, Write},
         mutation::Mutation,
-        request::{ServerReply, ServerRequest},
+        request::{Reply, Request},
     },
     server::replica::ChainReplica,
     store::{
@@ -93,15 +93,15 @@ impl Replication {
             && !Bug::OnlyHeadRefuses.is_enabled())
     }
 
-    /// Handles [`ServerRequest::HasRoom`].
+    /// Handles [`Request::HasRoom`].
     pub(in crate::server) async fn answer_room(
         &self,
         may_use_reserve: bool,
         deadline: Time,
-    ) -> Result<ServerReply, Refusal> {
+    ) -> Result<Reply, Refusal> {
         self.space.make_room(0, deadline).await?;
         let refusal = self.refusal(may_use_reserve, deadline).await?;
-        refusal.map_or(Ok(ServerReply::Done { chain: ChainVersion::default() }), Err)
+        refusal.map_or(Ok(Reply::Done { chain: ChainVersion::default() }), Err)
     }
 
     /// Why this server cannot give a write new slots, if it cannot.
@@ -152,11 +152,7 @@ impl Replication {
             machine.chain().and_then(|it| it.serving().find(|it| it.server == server)).cloned()
         };
         if let Some(member) = &member {
-            match self
-                .peers
-                .call(member, ServerRequest::HasRoom { may_use_reserve }, deadline)
-                .await
-            {
+            match self.peers.call(member, Request::HasRoom { may_use_reserve }, deadline).await {
                 Err(Refusal::NoSpace(_)) => return Ok(false),
                 Err(_) => return Err(Refusal::Waiting(server)),
                 Ok(_) => {}

@@ -1,5 +1,6 @@
 //! The differences between two snapshots, on three servers.
 
+use crate::protocol::service::Service;
 use std::{sync::Arc, time::Duration};
 
 use world::{
@@ -14,9 +15,8 @@ use crate::{
     disk::{BLOCK, CHUNK, Durability, Fence, Offset, PAGE, VirtualDisk as _},
     ids::{BlockId, BlockVersion, GroupBits, Volume},
     protocol::{
-        codec,
         message::Refusal,
-        request::{ServerReply, ServerRequest},
+        request::{Reply, Request},
     },
     snapshot::{Command, Snapshot, VolumeCommand},
     store::Store as _,
@@ -166,8 +166,7 @@ async fn snapshot_that_is_deleted_during_a_listing_is_refused() {
         comparison,
         first_hash: BlockId::containing(VOLUME, 0).hash(),
     };
-    let listing =
-        codec::call(cluster.server(tail), ServerRequest::ListChanges(request), Time::NEVER);
+    let listing = cluster.server(tail).call(Request::ListChanges(request), Time::NEVER);
     let delete = async {
         pass_gate().await;
         cluster.map.snapshot(VOLUME, Command::Delete { id: old.id }, Time::NEVER).await.unwrap();
@@ -179,7 +178,7 @@ async fn snapshot_that_is_deleted_during_a_listing_is_refused() {
     };
     // With the old block gone, the discarded page would look unchanged.
     let (reply, ()) = tokio::join!(listing, delete);
-    assert!(matches!(reply, Ok(ServerReply::Refused(Refusal::Invalid(_)))), "{reply:?}");
+    assert!(matches!(reply, Ok(Reply::Refused(Refusal::Invalid(_)))), "{reply:?}");
     let refusal = list(&client, Some(&old), &new, Granularity::Block).await.unwrap_err();
     assert_eq!(refusal, ListError::Refused("the snapshot was deleted".to_owned()));
 }

@@ -6,9 +6,13 @@ use std::{collections::BTreeMap, fs, os::unix::fs::FileExt, path::Path};
 use world::testing::{sleep, virtual_time};
 
 use super::harness::{Cluster, VOLUME, pattern};
+use crate::protocol::request::Read;
 use crate::{
     disk::{BLOCK, Offset, PAGE, VirtualDisk},
-    protocol::message::{Freshness, Refusal, Reply, Request},
+    protocol::{
+        message::{Freshness, Refusal},
+        request::{Reply, Request},
+    },
 };
 
 const BLOCKS: u64 = 64;
@@ -46,14 +50,14 @@ fn flip(dir: &Path, server: u64, pages: &BTreeMap<Vec<u8>, u64>, bit: u64) -> us
 /// Reads a page from one member; `None` if the member reports damage.
 async fn read(cluster: &Cluster, position: usize, number: u64) -> Option<Vec<u8>> {
     let offset = number * PAGE;
-    let request = Request::Read {
+    let request = Request::Read(Read {
         group: cluster.group(offset),
         chain: cluster.chain(offset),
         volume: VOLUME,
         offset,
         length: PAGE as u32,
         freshness: Freshness::Strong,
-    };
+    });
     match cluster.call(position, offset, request).await {
         Reply::Data { body, .. } => Some(body.to_vec()),
         Reply::Refused(Refusal::Damaged { .. }) => None,

@@ -14,10 +14,10 @@ use crate::{
     ids::ServerId,
     map::MapService as _,
     protocol::{
-        extended::JournalOp,
+        journal::JournalOp,
         link::{FenceWatermark, KnownVersions, MapUpdate},
-        message::{Refusal, Reply},
-        request::ServerReply,
+        message::Refusal,
+        request::Reply,
     },
     quorum::{Batch, Quorum, ReplicaSet},
     snapshot::Command,
@@ -113,7 +113,7 @@ async fn last_batch_of_a_silent_session_reaches_every_replica() {
     loop {
         let read = JournalOp::Read { from: 0, by: ServerId(1) };
         let reply = cluster.server(3).core.journals.handle(id, read).await;
-        if matches!(reply, Ok(ServerReply::Batches { batches, .. }) if batches.contains(&batch)) {
+        if matches!(reply, Ok(Reply::Batches { batches, .. }) if batches.contains(&batch)) {
             break;
         }
         assert!(cluster.world.clock.now() < deadline, "the third replica lacks the batch");

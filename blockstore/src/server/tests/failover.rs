@@ -16,9 +16,10 @@ use crate::{
     ids::{Incarnation, ServerId},
     map::{LossRequest, ServerState},
     protocol::{
-        extended::{ExtendedReply, ExtendedRequest, JournalId, JournalOp},
+        journal::{JournalId, JournalOp},
         link::{MapLink as _, Notice, Verdict},
-        message::Service,
+        request::{Reply, Request},
+        service::Service,
     },
     quorum::{Batch, JournalStore, Quorum, QuorumJournal, ReplicaSet},
 };
@@ -165,12 +166,11 @@ async fn replica_fills_its_gap_from_the_others() {
     it.cluster.serving().await;
     it.journal.append(batch(1), 0).await.unwrap();
     let id = JournalId { volume: VOLUME, session: Fence(SESSION), epoch: 1 };
-    let read = ExtendedRequest::Journal(id, JournalOp::Read { from: 0, by: ServerId(2) });
-    let whole =
-        ExtendedReply::Batches { batches: vec![batch(0), batch(1)], more: false, copied: 0 };
+    let read = Request::Journal(id, JournalOp::Read { from: 0, by: ServerId(2) });
+    let whole = Reply::Batches { batches: vec![batch(0), batch(1)], more: false, copied: 0 };
     let server = it.cluster.server(1);
     eventually("the gap is filled", async || {
-        server.call_extended(read.clone(), Time::NEVER).await == Ok(whole.clone())
+        server.call(read.clone(), Time::NEVER).await == Ok(whole.clone())
     })
     .await;
 }
@@ -221,7 +221,7 @@ async fn fence_flushes_the_writes_of_its_session() {
     cluster.write(1, 0, &pattern(PAGE, 1), false).await;
     let dirty = || (1..=3).map(|server| cluster.server(server).status().dirty_bytes).sum::<u64>();
     assert!(dirty() > 0);
-    assert_eq!(cluster.map.fence_and_flush(Fence(SESSION), Time::NEVER).await, Ok(true));
+    assert_eq!(cluster.map.fence(Fence(SESSION), Time::NEVER).await, Ok(()));
     assert_eq!(dirty(), 0);
 }
 

@@ -8,6 +8,10 @@ use world::{
     testing::{DEADLINE, sleep, test_world},
 };
 
+use crate::protocol::{
+    mutation::Mutation,
+    request::{MemberRequest, Read},
+};
 use crate::{
     client::{Client, ClientConfig},
     disk::Fence,
@@ -16,9 +20,9 @@ use crate::{
     protocol::{
         bulk::ConnectionPool,
         link::Chain,
-        message::{
-            Change, Dial, Freshness, Reply, Request, Service, Ticket, Write, Writer, page_sums,
-        },
+        message::{Change, Freshness, Ticket, Write, Writer, page_sums},
+        request::{Reply, Request},
+        service::{Dial, Service},
     },
     server::{Server, ServerConfig},
     store::Store,
@@ -84,7 +88,7 @@ impl Cluster {
         let deadline = self.world.clock.now() + DEADLINE;
         while self.world.clock.now() < deadline {
             // The engine of the server that crashed may still hold the directory.
-            match Engine::open(&self.world, config.clone()) {
+            match Engine::open(&self.world, config.clone(), &Default::default()) {
                 Ok(engine) => return Arc::new(engine),
                 Err(error) => {
                     assert!(error.to_string().contains("in use"), "{error}");
@@ -214,7 +218,7 @@ impl Cluster {
         let writer = Writer { session: Fence(SESSION), client: 1 };
         let ticket = Ticket { writer, sequence: Sequence(sequence), floor: Sequence(floor) };
         let chain = self.view(|view| view.chain(group).unwrap().version);
-        Request::Mutate { group, chain, ticket, change }
+        Request::Mutate { group, chain, ticket, mutation: Mutation::Data(change) }
     }
 
     pub(super) async fn mutate(&self, sequence: u64, group: Group, change: Change) -> Reply {
@@ -271,14 +275,14 @@ impl Cluster {
     }
 
     pub(super) async fn read_reply(&self, position: usize, offset: u64, length: u32) -> Reply {
-        let request = Request::Read {
+        let request = Request::Read(Read {
             group: self.group(offset),
             chain: self.chain(offset),
             volume: VOLUME,
             offset,
             length,
             freshness: Freshness::Strong,
-        };
+        });
         self.call(position, offset, request).await
     }
 
@@ -296,7 +300,8 @@ impl Cluster {
     pub(super) async fn flush(&self, offset: u64) {
         for position in 0..3 {
             let groups = vec![(self.group(offset), self.chain(offset))];
-            let reply = self.call(position, offset, Request::Flush { groups }).await;
+            let reply =
+                self.call(position, offset, Request::Member(MemberRequest::Flush { groups })).await;
             assert!(matches!(reply, Reply::Done { .. }), "{reply:?}");
         }
     }

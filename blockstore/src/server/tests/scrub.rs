@@ -9,7 +9,7 @@ use super::harness::{Cluster, VOLUME, pattern};
 use crate::{
     disk::{BLOCK, CHUNK, PAGE},
     ids::{BlockId, ServerId},
-    protocol::message::{BlockContent, Reply},
+    protocol::{message::BlockContent, request::Reply},
     scrub::{Command, DamagedBlock, Pass, ScrubConfig, Scrubber, Status},
     store::{HashRange, SCRUB_REQUIRED, Store},
 };

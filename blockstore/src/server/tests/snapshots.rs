@@ -8,13 +8,14 @@ use world::{
 };
 
 use super::harness::{Cluster, VOLUME, pattern};
+use crate::protocol::request::Read;
 use crate::{
     changes::ChangedRange,
     disk::{BLOCK, CHUNK, PAGE},
     ids::{BlockId, BlockVersion, Volume},
     protocol::{
-        message::{Change, Discard, Freshness, Reply, Request},
-        mutation::{GarbageSummary, Mutation},
+        message::{Change, Discard, Freshness},
+        request::{Reply, Request},
     },
     server::replica::ChainReplica,
     snapshot::{Command, Snapshot, published_name},
@@ -52,7 +53,8 @@ async fn take(cluster: &Cluster) -> Snapshot {
 
 async fn read(cluster: &Cluster, position: usize, volume: Volume) -> Vec<u8> {
     let (group, chain, freshness) = (cluster.group(0), cluster.chain(0), Freshness::Strong);
-    let request = Request::Read { group, chain, volume, offset: 0, length: 1 << 16, freshness };
+    let request =
+        Request::Read(Read { group, chain, volume, offset: 0, length: 1 << 16, freshness });
     match cluster.call(position, 0, request).await {
         Reply::Data { body, .. } if body.is_empty() => vec![0; BLOCK as usize],
         Reply::Data { body, .. } => body.to_vec(),
@@ -256,20 +258,6 @@ async fn held_published_snapshot_keeps_only_its_own_versions() {
     change(&cluster, Command::Delete { id: published[0].id }).await;
     wait_until(|| !has_version(0)).await;
     assert!(read(&cluster, 0, published[2].handle).await == pattern(BLOCK, 3));
-}
-
-#[virtual_time]
-#[test]
-async fn summary_of_an_older_head_is_not_stored() {
-    let cluster = Cluster::start().await;
-    let (head, chain) = (replica(&cluster, 0), cluster.chain(0));
-    let summary = Mutation::GarbageSummary(GarbageSummary { scanned: 0, chunks: vec![1] });
-    let server = cluster.server(cluster.member(0, 0));
-    server.core.replication.submit(&head, chain, &Default::default(), summary).await.unwrap();
-    wait_until(|| replica(&cluster, 2).machine.lock().applied().0 > 0).await;
-    let store = cluster.store(cluster.member(2, 0));
-    let (blocks, _) = store.list(crate::store::HashRange::ALL, None, 10).unwrap();
-    assert_eq!(blocks, []);
 }
 
 #[virtual_time]

@@ -73,7 +73,7 @@ pub(super) async fn create(
     if created.lacks_spares && !output.json {
         output::notice(&format!(
             "note: backups in this repository have their metadata only once, so one lost file can cost \
-             many. `plumeria backup upgrade {}` corrects that; releases up to 0.4.0 then refuse it",
+             many. `plumeria backup upgrade {}` corrects that",
             quoted(&request.repository.repository)
         ));
     }

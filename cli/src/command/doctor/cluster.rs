@@ -30,7 +30,7 @@ pub(super) struct Examination {
 /// A server's answer, and this machine's wall time before and after the request.
 struct Answer<'a> {
     server: &'a Server,
-    report: Result<Option<Report>, String>,
+    report: Result<Report, String>,
     between: (f64, f64),
 }
 
@@ -100,9 +100,7 @@ pub(super) async fn examine(world: &World, name: &Path, timeout: Duration) -> Ex
 fn reports<'a>(
     answers: &'a [Answer<'_>],
 ) -> impl Iterator<Item = (&'a Server, &'a Report, (f64, f64))> {
-    answers
-        .iter()
-        .filter_map(|it| Some((it.server, it.report.as_ref().ok()?.as_ref()?, it.between)))
+    answers.iter().filter_map(|it| Some((it.server, it.report.as_ref().ok()?, it.between)))
 }
 
 fn certificate(world: &World) -> Vec<Check> {

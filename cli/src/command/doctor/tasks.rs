@@ -37,7 +37,7 @@ pub(super) fn checks(processes: &[Process], servers: &[Server]) -> Vec<Check> {
         names.filter(|name| !processes.iter().any(|(roles, _)| roles.contains(name))).collect();
     if !silent.is_empty() {
         let check = Check::ok("tasks", format!("no list from {}", silent.join(", ")));
-        checks.push(check.warning("see the other findings; a release before 0.4 lists no tasks"));
+        checks.push(check.warning("see the other findings"));
     }
     if checks.is_empty() && !processes.is_empty() {
         let count = each(processes).count();

@@ -15,7 +15,7 @@ use job::{
 };
 use mapreduce::{
     FileToShip, JobRegistry, Options, STREAMING_USAGE, ShippedFile, Submission, Upload,
-    pack_directory, streaming_options_with_scripts, upload_path,
+    pack_directory, streaming_options, upload_path,
 };
 use world::World;
 
@@ -77,7 +77,7 @@ async fn submit(world: &World, arguments: &[String], timeout: Duration, output: 
 }
 
 pub(super) fn parse(arguments: &[String]) -> Outcome<Options> {
-    streaming_options_with_scripts(arguments, &|path| is_readable_file(&paths::to_path(path)))
+    streaming_options(arguments, &|path| is_readable_file(&paths::to_path(path)))
         .map_err(|error| Failure::from_error(error_kind(&error), error))
 }
 

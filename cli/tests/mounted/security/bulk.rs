@@ -7,10 +7,9 @@ use blockstore::{
     ids::{BlockId, ChainVersion, Group, Order, Sequence, Volume},
     protocol::{
         bulk::{Remote, decode_request, encode_request},
-        message::{
-            BlockContent, Change, Discard, Freshness, Reply, Request, Service as _, Ticket, Write,
-            Writer, page_sums,
-        },
+        message::{BlockContent, Change, Discard, Freshness, Ticket, Write, Writer, page_sums},
+        request::{Reply, Request},
+        service::Service as _,
     },
     scrub,
 };
@@ -25,6 +24,9 @@ use super::{
     cluster::BLOCK_SERVERS,
     grpc::Message as Proto,
 };
+use blockstore::protocol::{
+    mutation::Mutation, request::MemberRequest, request::OrderedMutation, request::Read,
+};
 
 /// A volume that no file system uses.
 const VOLUME: Volume = Volume(77);
@@ -36,7 +38,7 @@ fn offset_of(session: u64) -> u64 {
 
 fn read(group: Group, chain: ChainVersion, offset: u64) -> Request {
     let (volume, length, freshness) = (VOLUME, PAGE as u32, Freshness::Strong);
-    Request::Read { group, chain, volume, offset, length, freshness }
+    Request::Read(Read { group, chain, volume, offset, length, freshness })
 }
 
 /// A name, a request, and the callers that must be served. The replication requests are invalid or
@@ -52,16 +54,27 @@ fn rows(
         sequence: Sequence(sequence),
         floor: Sequence(1),
     };
-    let mutate =
-        |ticket, change: &Change| Request::Mutate { group, chain, ticket, change: change.clone() };
+    let mutate = |ticket, change: &Change| Request::Mutate {
+        group,
+        chain,
+        ticket,
+        mutation: Mutation::Data(change.clone()),
+    };
     let body = Bytes::from(vec![1; PAGE as usize]);
     let sums = page_sums(offset, &body);
     let write =
         Change::Write(Write { volume, offset, durable: false, condition: None, sums, body });
     let discard = Change::Discard(Discard { volume, offset, length: PAGE });
     let (block, change) = (BlockId { volume, block: 0 }, Change::Discard(Discard::default()));
-    let forward =
-        Request::Forward { group, chain, order: Order(0), ticket: ticket(own, 9), change };
+    let forward = Request::Forward(
+        group,
+        OrderedMutation {
+            chain,
+            order: Order(0),
+            ticket: ticket(own, 9),
+            mutation: Mutation::Data(change),
+        },
+    );
     let content = BlockContent::default();
     vec![
         ("status", Request::Status, ANY_NODE),
@@ -73,15 +86,27 @@ fn rows(
         ("write without an owner", mutate(ticket(6, 1), &write), NOBODY),
         (
             "flush",
-            Request::Flush { groups: vec![(group, chain)] },
+            Request::Member(MemberRequest::Flush { groups: vec![(group, chain)] }),
             "admin worker mount jobs block other-block",
         ),
         ("forward", forward, "block"),
         ("applied", Request::Applied { group, chain }, "block"),
-        ("list", Request::List { group, chain, after: None }, "block"),
-        ("fetch", Request::Fetch { group, chain, block }, "block"),
-        ("install", Request::Install { group, chain, block, content }, "block"),
-        ("serve", Request::Serve { group, chain, seen: Vec::new() }, "block"),
+        (
+            "list",
+            Request::Member(MemberRequest::List { group, chain, chunks: None, after: None }),
+            "block",
+        ),
+        ("fetch", Request::Member(MemberRequest::Fetch { group, chain, block }), "block"),
+        (
+            "install",
+            Request::Member(MemberRequest::Install { group, chain, block, content }),
+            "block",
+        ),
+        (
+            "serve",
+            Request::Member(MemberRequest::Serve { group, chain, seen: Vec::new() }),
+            "block",
+        ),
     ]
 }
 

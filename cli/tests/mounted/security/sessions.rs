@@ -19,7 +19,8 @@ use super::{
 use crate::timers::DEADLINE;
 
 async fn session_row(caller: &Caller, session: SessionId) -> SessionRow {
-    let rows = caller.locks.sessions(caller.deadline()).await.unwrap();
+    let rows =
+        caller.locks.list_sessions(lockservice::Reports::Fresh, caller.deadline()).await.unwrap();
     rows.into_iter().find(|row| row.session == session).unwrap()
 }
 
@@ -77,7 +78,7 @@ pub(super) async fn check_fencing(callers: &Callers) {
     let dead = loop {
         let opens = (0..4).map(|_| jobs.open("restarting", false));
         futures_util::future::join_all(opens).await;
-        let rows = mount.locks.sessions(give_up).await.unwrap();
+        let rows = mount.locks.list_sessions(lockservice::Reports::Fresh, give_up).await.unwrap();
         if let Some(row) = rows.iter().find(|row| row.recoverer == Some(recoverer)) {
             break row.session;
         }

@@ -4,7 +4,10 @@ use blockstore::{
     Fence, PAGE,
     ids::{Sequence, Volume},
     map::{MAIN, MapService as _, RemoteMap},
-    protocol::message::{Change, Discard, Freshness, Request, Ticket, Writer},
+    protocol::{
+        message::{Change, Discard, Freshness, Ticket, Writer},
+        request::Request,
+    },
 };
 use lockservice::{
     Mode, Name, Namespace, Service as _, Span,
@@ -21,6 +24,7 @@ use super::{
     cluster::SecuredCluster,
     grpc::Message as Proto,
 };
+use blockstore::protocol::{mutation::Mutation, request::Read};
 
 /// The nodes, by their grants beside `mount`.
 const NODES: [(&str, &str); 4] = [
@@ -43,11 +47,11 @@ async fn access(callers: &Callers, caller: &Caller, volume: Volume, writes: bool
             group,
             chain,
             ticket: Ticket { writer, sequence, floor: sequence },
-            change,
+            mutation: Mutation::Data(change),
         }
     } else {
         let (length, freshness) = (PAGE as u32, Freshness::Strong);
-        Request::Read { group, chain, volume, offset, length, freshness }
+        Request::Read(Read { group, chain, volume, offset, length, freshness })
     };
     let client = Client::new(&caller.world, caller.identities[0], found.members[0].address.clone());
     send(caller, &client, &request).await

@@ -21,8 +21,8 @@ struct Invented(Mutex<ClusterState>);
 
 #[async_trait]
 impl Source for Invented {
-    async fn cluster(&self) -> ClusterState {
-        self.0.lock().clone()
+    async fn cluster(&self) -> (ClusterState, crate::Conditions) {
+        (self.0.lock().clone(), Default::default())
     }
 
     async fn usage(&self) -> Option<Usage> {
@@ -43,9 +43,12 @@ impl Source for Invented {
         Ok(Report { not_ready: Some("no lease".to_owned()), ..Report::default() })
     }
 
-    async fn jobs(&self, _: &ClusterState, _: bool) -> Vec<Job> {
+    async fn jobs(&self, _: &ClusterState, _: bool) -> Vec<(Job, crate::Submission)> {
         let (id, name, phase) = ("1".to_owned(), HOSTILE.to_owned(), "map".to_owned());
-        vec![Job { id, name, phase, finished: false, tasks: (1, 2), seconds: 3 }]
+        vec![(
+            Job { id, name, phase, finished: false, tasks: (1, 2), seconds: 3 },
+            Default::default(),
+        )]
     }
 
     async fn job_page(

@@ -157,8 +157,7 @@ pub(super) fn problem(finding: &Finding, conditions: &Conditions) -> Problem {
                 name_of(machine)
             ),
             format!(
-                "run `plumeria cert renew` on {}, and correct what it reports; a machine with an \
-                 earlier release must be upgraded",
+                "run `plumeria cert renew` on {}, and correct what it reports",
                 name_of(machine)
             ),
         ),

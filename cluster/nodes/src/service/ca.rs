@@ -108,7 +108,7 @@ impl Enrollment {
             return Ok(());
         }
         let (name, new) = (caller.node.to_string(), record.state().fingerprint);
-        // A coordinator also needs the key. A client of an older release reports no state.
+        // A coordinator also needs the key.
         let is_complete = request.ca.as_ref().is_some_and(|state| state.fingerprint == new);
         if (is_complete || !caller.has(GrantKind::Coordinator))
             && self.catalog.get::<String>(ISSUERS, &name).await?.as_ref() != Some(&new)

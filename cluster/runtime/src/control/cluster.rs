@@ -6,7 +6,7 @@ use client::mount_table::{MountEntry, Origin};
 
 use super::{Daemon, daemon, pid_namespace};
 
-/// As [`Daemon::describe_self`], with the id of the cluster.
+/// The description of this process, as JSON.
 pub fn describe_daemon(
     synchronous: bool,
     origin: Origin,

@@ -5,12 +5,9 @@ use std::{path::Path, time::Duration};
 
 use super::{Error, read_attribute};
 
-/// As [`super::sync`], but a loss stays unreported, unless the daemon is from before release 0.4.
+/// As [`super::sync`], but a loss stays unreported.
 pub fn write_back(mountpoint: &Path, timeout: Duration) -> Result<(), Error> {
-    match read_attribute(mountpoint, fs::control::WRITE_BACK, timeout) {
-        Err(Error::Unsupported) => read_attribute(mountpoint, fs::control::SYNC, timeout).map(drop),
-        result => result.map(drop),
-    }
+    read_attribute(mountpoint, fs::control::WRITE_BACK, timeout).map(drop)
 }
 
 /// Tells the daemon that the caller reports `error`, which [`write_back`] has returned.

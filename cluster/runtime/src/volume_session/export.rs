@@ -73,7 +73,7 @@ impl PausingDisk {
 }
 
 #[async_trait]
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
+#[deny(clippy::missing_trait_methods, reason = "the defaults suit only test doubles")]
 impl VirtualDisk for PausingDisk {
     async fn write(&self, at: Offset, data: Vec<Bytes>, when: Durability) -> Result<(), Error> {
         let _pin = self.pin_barrier().await?;

@@ -6,8 +6,7 @@
 //! | `Snapshot` | | shared |
 //! | `Sole` | | exclusive |
 //!
-//! An export of an earlier release cannot pause, and makes the last claim. It therefore never runs
-//! beside a snapshot.
+//! The last claim is for a writer that cannot pause, and must therefore never run beside a snapshot.
 //!
 //! The lock service releases the lock of a dead writer only after another client has fenced it.
 //! The writer's own session recovers nobody, because a snapshot or a deletion under this lock would
@@ -90,7 +89,7 @@ struct WriterHolder {
 }
 
 #[async_trait]
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
+#[deny(clippy::missing_trait_methods, reason = "the defaults suit only test doubles")]
 impl Holder for WriterHolder {
     async fn revoke(&self, _: Span, _: Option<Mode>) {
         let Some(disk) = self.disk.get() else { return };

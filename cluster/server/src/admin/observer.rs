@@ -429,7 +429,7 @@ impl Observer {
                 Ok(Err(error)) if wire::may_be_clock(&error) => {
                     conditions.clock_refusals.insert((*role, *node), error);
                 }
-                Ok(Ok(Some(Report { metrics, not_ready: Some(reason), .. })))
+                Ok(Ok(Report { metrics, not_ready: Some(reason), .. }))
                     if metrics.number(&COORDINATOR_DISK_MISSING, &node.to_string()).is_some() =>
                 {
                     conditions.waiting_coordinators.insert(*node, reason);
@@ -443,7 +443,7 @@ impl Observer {
     async fn probe_peers(&self, coordinators: Vec<Answer<'_>>) -> Vec<Server> {
         let mut reported = Vec::new();
         for (_, reply) in coordinators {
-            reported.extend(reply.ok().flatten().unwrap_or_default().peers);
+            reported.extend(reply.unwrap_or_default().peers);
         }
         let listed = self.client.workers.iter().map(|worker| Peer {
             role: Role::Worker,
@@ -463,16 +463,13 @@ impl Observer {
         join_all(peers.into_iter().map(probe)).await
     }
 
-    /// Returns `None` from a server that answers but has no report.
-    pub async fn fetch_report(&self, role: Role, address: &str) -> Result<Option<Report>, String> {
+    /// Fetches a server's report.
+    pub async fn fetch_report(&self, role: Role, address: &str) -> Result<Report, String> {
         let client = self.connection(role, address)?;
         let report = client.report(self.world.clock.now() + SERVER_TIMEOUT).await;
-        report.map_err(|error| error.to_string())
-    }
-
-    async fn list_jobs(&self, cluster: &ClusterState, finished: bool) -> Vec<(Job, Submission)> {
-        let listed = jobs::list(&self.world, &self.handles().2, cluster, finished);
-        self.world.until(self.world.clock.now() + SERVER_TIMEOUT, listed).await.unwrap_or_default()
+        report
+            .map_err(|error| error.to_string())?
+            .ok_or_else(|| "its report is malformed".to_owned())
     }
 
     fn connection(&self, role: Role, address: &str) -> Result<rpc::Client, String> {
@@ -505,13 +502,9 @@ fn if_permitted<T>(record: Result<Option<T>, nodes::Error>) -> Outcome<Option<T>
 }
 
 #[async_trait]
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
+#[deny(clippy::missing_trait_methods, reason = "the defaults suit only test doubles")]
 impl Source for Observer {
-    async fn cluster(&self) -> ClusterState {
-        self.observe(LEADER_TIMEOUT).await.state
-    }
-
-    async fn cluster_with_conditions(&self) -> (ClusterState, Conditions) {
+    async fn cluster(&self) -> (ClusterState, Conditions) {
         let observation = self.observe(LEADER_TIMEOUT).await;
         (observation.state, observation.conditions)
     }
@@ -540,16 +533,12 @@ impl Source for Observer {
     }
 
     async fn report(&self, server: &Server) -> Result<Report, String> {
-        let report = self.fetch_report(server.role, &server.address).await?;
-        report.ok_or_else(|| format!("{server} runs a release without metrics"))
+        self.fetch_report(server.role, &server.address).await
     }
 
-    async fn jobs(&self, cluster: &ClusterState, finished: bool) -> Vec<Job> {
-        self.list_jobs(cluster, finished).await.into_iter().map(|(job, _)| job).collect()
-    }
-
-    async fn submitted_jobs(&self, cluster: &ClusterState) -> Vec<(Job, Submission)> {
-        self.list_jobs(cluster, true).await
+    async fn jobs(&self, cluster: &ClusterState, finished: bool) -> Vec<(Job, Submission)> {
+        let listed = jobs::list(&self.world, &self.handles().2, cluster, finished);
+        self.world.until(self.world.clock.now() + SERVER_TIMEOUT, listed).await.unwrap_or_default()
     }
 
     async fn events(&self, count: usize) -> Option<Vec<Event>> {

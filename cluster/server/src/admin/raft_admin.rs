@@ -10,7 +10,7 @@ use client::{
     remote::Remote,
 };
 use replica::{AdminCommand, Change, GroupId, Status};
-use wire::{NodeId, Role, Version};
+use wire::{NodeId, Role};
 use world::{Address, Time, World};
 
 use super::raft_groups::groups;
@@ -24,8 +24,6 @@ const ELECTION_INTERVAL: Duration = Duration::from_millis(25);
 const MAX_TRANSFERS: u32 = 4;
 /// How long a leader that is to be removed gets to hand over.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(4);
-/// The first version that understands host names.
-const HOST_NAME_VERSION: Version = Version(5);
 
 /// A Raft group and its name.
 pub type Group = (GroupId, String);
@@ -142,13 +140,10 @@ impl<'a> RaftAdmin<'a> {
                  IP address"
             )));
         }
-        let request = |survey: &Survey, leader: &Status| {
+        let request = |survey: &Survey, _: &Status| {
             let mut replies = survey.replies();
             if let Some((other, ..)) = replies.find(|x| x.0 != node && x.1 == address) {
                 return Err(format!("{address} is the address of coordinator {other}"));
-            }
-            if matches!(address, Address::Name { .. }) && leader.version < HOST_NAME_VERSION {
-                return Err("host names need all coordinators to be upgraded".to_owned());
             }
             Ok(Some(AdminCommand::Change(Change::Add { node, address: address.to_string() })))
         };
@@ -266,7 +261,7 @@ impl<'a> RaftAdmin<'a> {
         let (mut last_refusal, mut transfers) = (None, 0);
         while world.clock.now() < deadline {
             let survey = self.coordinators.survey(deadline).await;
-            // A new leader reports an old version until it has applied its log.
+            // A new leader reports old members until it has applied its log.
             if let Some(leader) = survey.leader(*group).filter(|it| it.role.is_ready_leader())
                 && let Some(address) = survey.address(leader.me)
             {

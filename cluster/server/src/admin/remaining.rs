@@ -197,7 +197,7 @@ async fn find_fault(
     leaving_hosts: &[Option<String>],
 ) -> Option<String> {
     let metrics = match observer.fetch_report(server.role, &server.address).await {
-        Ok(report) => report?.metrics,
+        Ok(report) => report.metrics,
         Err(error) => return Some(error),
     };
     if metrics.numbers(&catalog::DISK_STALL).any(|(_, seconds)| seconds >= 1.0) {

@@ -8,11 +8,9 @@ use client::{
     tls::renewal,
 };
 use nodes::NodeRecord;
-use wire::{ClusterId, Version, pki::Authority, tls::Mode};
+use wire::{ClusterId, pki::Authority, tls::Mode};
 use world::World;
 
-/// The first version whose coordinators can switch to a new CA.
-const VERSION: Version = Version(6);
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The time in which a coordinator reads a new record, and a machine renews its certificate.
 const SWITCH_TIME: Duration = Duration::from_secs(4);
@@ -30,7 +28,6 @@ pub async fn start(
         ));
     }
     let current = super::current_client(world, client, timeout).await?;
-    client::wait_for_version(world, &current, VERSION, "replace the CA", timeout).await?;
     let (catalog, cluster) = (super::catalog(world, client, timeout)?, ClusterId(client.cluster));
     let new = match new {
         Some(new) => new,

@@ -7,7 +7,7 @@ use blockstore::{
     VirtualDisk,
     client::ClientConfig,
     map::{MapClient, MapRpc, MapService},
-    protocol::{bulk::ConnectionPool, message::Dial},
+    protocol::{bulk::ConnectionPool, service::Dial},
 };
 use client::failure::{Kind, OrFail as _, Outcome};
 use futures_util::future::{BoxFuture, join_all};
@@ -60,7 +60,9 @@ impl Network for Sockets<'_> {
     async fn serve(&self, map: Arc<dyn MapService>) -> Outcome<BoxFuture<'static, ()>> {
         let Self { world, target } = *self;
         let server = wire::Server::new(world, identity(target.coordinator()));
-        let server = server.service(MapRpc::serve(world, map)).rules(blockstore::map::rules());
+        let server = server
+            .service(MapRpc::serve(world, map, Arc::new(|_| None)))
+            .rules(blockstore::map::rules());
         let serving = server.serve(&target.address).await;
         let listener =
             serving.or_fail(Kind::Failed, || "cannot listen in place of the coordinator".into())?;

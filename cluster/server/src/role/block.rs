@@ -91,8 +91,7 @@ impl BlockServer {
             fast_half: wanted.clone(),
             metadata: fs::METADATA_ADDRESSES,
         };
-        let opened =
-            world.blocking(move || Engine::open_with(&engine_world, settings, &options)).await;
+        let opened = world.blocking(move || Engine::open(&engine_world, settings, &options)).await;
         let engine = Arc::new(opened.or_fail(Kind::Failed, cannot)?);
         super::limitations::report(world, &config.dir);
         if engine.fast_half() != wanted.as_deref() {

@@ -296,9 +296,9 @@ fn add_services(
     map: &Arc<MapServer>,
 ) -> wire::Server {
     server
-        .service(lockservice::adapter_with_volumes(world, locks.clone(), volume_names(map)))
+        .service(lockservice::adapter(world, locks.clone(), volume_names(map)))
         .service(lockservice::registry::adapter(world, locks.clone()))
-        .service(MapRpc::serve_with_recovery(world, map.clone(), recoverers(home)))
+        .service(MapRpc::serve(world, map.clone(), recoverers(home)))
         .rules(replica::rules().merge(lockservice::rules()).merge(blockstore::map::rules()))
 }
 

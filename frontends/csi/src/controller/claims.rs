@@ -9,8 +9,8 @@
 use std::sync::atomic::AtomicBool;
 
 use fs::{
-    Caller, Error, FileError, FilePath, Fs, Handle as Directory, Kind, Links, Node, Removal,
-    RenameMode, SetAttributes, View, is_outage, quota::Limits,
+    Caller, Error, FilePath, Fs, Handle as Directory, Kind, Links, Node, Removal, RenameMode,
+    SetAttributes, View, is_outage, quota::Limits,
 };
 use tonic::Status;
 
@@ -36,12 +36,6 @@ enum Failure {
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         Self::Fs(error)
-    }
-}
-
-impl From<FileError> for Failure {
-    fn from(error: FileError) -> Self {
-        Self::Fs(error.into())
     }
 }
 

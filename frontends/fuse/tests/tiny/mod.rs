@@ -136,7 +136,12 @@ impl FileSystem for Tiny {
         self.progress.fetch_add(self.progressing.load(Ordering::SeqCst).into(), Ordering::SeqCst)
     }
 
-    async fn getattr(&self, ino: Ino, _: Option<u64>) -> Result<(Attributes, Duration)> {
+    async fn getattr(
+        &self,
+        ino: Ino,
+        _: Option<u64>,
+        _: fuse::Process,
+    ) -> Result<(Attributes, Duration)> {
         if self.slow_getattr.load(Ordering::SeqCst) {
             self.gate.acquire().await.map_err(|_| Errno::IO)?.forget();
         }
@@ -146,8 +151,9 @@ impl FileSystem for Tiny {
     async fn setattr(
         &self,
         ino: Ino,
-        _caller: Caller,
+        _: fuse::Process,
         set: SetAttributes,
+        _: bool,
     ) -> Result<(Attributes, Duration)> {
         self.with(ino, |node| {
             if let Some(size) = set.size {
@@ -258,6 +264,7 @@ impl FileSystem for Tiny {
         offset: u64,
         bytes: Bytes,
         how: WriteOptions,
+        _: fuse::Process,
     ) -> Result<u64> {
         if bytes.starts_with(b"never") {
             std::future::pending::<()>().await;
@@ -316,7 +323,7 @@ impl FileSystem for Tiny {
         Ok(())
     }
 
-    async fn space(&self) -> Result<Space> {
+    async fn space(&self, _: Ino) -> Result<Space> {
         Ok(Space { block_size: 4096, blocks: 1000, free: 500, inodes: 100, free_inodes: 50 })
     }
 }

@@ -28,18 +28,17 @@ pub(crate) const MAX_UPLOAD_BYTES: u64 = 256 << 20;
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Request {
     /// Runs a job. Of the spec's user, only the umask counts.
+    ///
+    /// A proxy of 0.6.0 would make a job of its own release. It refuses this request, and its message
+    /// quotes the name. The aliases are the names that 0.6.0 sends.
+    #[serde(
+        rename = "a job of a newer release than the mount's: have root run `plumeria reload`",
+        alias = "Submit",
+        alias = "a job with options that need a newer mount: have root mount the volume again"
+    )]
     Submit {
         spec: Box<JobSpec>,
         /// The names and the sizes of the shipped files.
-        uploads: Vec<(String, u64)>,
-    },
-    /// As `Submit`, for a job with options that a proxy of 0.5.0 would drop. Such a proxy refuses the
-    /// request, and its message quotes this name.
-    #[serde(
-        rename = "a job with options that need a newer mount: have root mount the volume again"
-    )]
-    SubmitWithVersion9Options {
-        spec: Box<JobSpec>,
         uploads: Vec<(String, u64)>,
     },
     Query(Query),
@@ -114,9 +113,7 @@ pub(crate) fn read_request(mut reader: impl BufRead) -> io::Result<(Request, Vec
     let mut line = Vec::new();
     reader.by_ref().take(MAX_REQUEST_BYTES).read_until(b'\n', &mut line)?;
     let request: Request = serde_json::from_slice(&line)?;
-    let (Request::Submit { uploads: sizes, .. }
-    | Request::SubmitWithVersion9Options { uploads: sizes, .. }) = &request
-    else {
+    let Request::Submit { uploads: sizes, .. } = &request else {
         return Ok((request, Vec::new()));
     };
     let (mut uploads, mut reader) = (Vec::new(), reader.take(MAX_UPLOAD_BYTES));

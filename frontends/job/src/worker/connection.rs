@@ -137,11 +137,6 @@ impl Frontend for State {
         self.connection.lock().replace(next)
     }
 
-    /// No attempt continues in the next session, and an attempt counts only once it has synced.
-    fn reports_losses(&self) -> bool {
-        true
-    }
-
     fn reconnect_delay(&self, failures: u32) -> Duration {
         MIN_RECONNECT_DELAY.saturating_mul(failures.saturating_add(1)).min(MAX_RECONNECT_DELAY)
     }

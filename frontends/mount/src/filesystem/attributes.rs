@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use fs::{Changes, Fs, SETGID};
+use fs::{Fs, SETGID};
 use fuse::{Attributes, Errno, Ino, Process, Result, SetAttributes, current_call};
 use world::{Time, Wall};
 
@@ -137,7 +137,7 @@ impl MountedFs {
                 }
                 _ => None,
             };
-            Changes(&fs).setattr(ino, set_in(set, clear_set_id)).await.map(|entry| (old_gid, entry))
+            fs.setattr(ino, set_in(set, clear_set_id)).await.map(|entry| (old_gid, entry))
         };
         let run = |allowed| async move {
             let set = if let Change::Attributes(set) = allowed { set } else { set };

@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, task::Poll};
 
-use fs::{Allocate, Changes, FileError, Fs};
+use fs::{Allocate, Fs};
 use fuse::{CopyRange, Errno, Ino, Result, WriteOptions};
 
 use super::MountedFs;
@@ -114,7 +114,7 @@ impl Copier<'_> {
         let allocate = |offset: u64, length: u64, mode: Allocate| async move {
             let allocate = |fs: Arc<Fs>| async move {
                 mount.sessions.check_descriptor(target.0, target.1)?;
-                Changes(&fs).allocate_as(ino_in(target.0), offset, length, mode, true, &[]).await
+                fs.allocate_as(ino_in(target.0), offset, length, mode, true, &[]).await
             };
             mount.sessions.retry(&[target.0], allocate).await.map_err(error_out)
         };
@@ -149,7 +149,7 @@ impl Copier<'_> {
     async fn seek(&self, ino: Ino, offset: u64, hole: bool) -> Result<Option<u64>> {
         let seek = |fs: Arc<Fs>| async move { fs.seek(ino_in(ino), offset, hole).await };
         match self.mount.sessions.retry(&[ino], seek).await {
-            Err(FileError::Fs(fs::Error::NoSuchPlace)) => Ok(None),
+            Err(fs::Error::NoSuchPlace) => Ok(None),
             found => found.map(Some).map_err(error_out),
         }
     }

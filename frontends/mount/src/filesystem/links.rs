@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use fs::{Changes, Fs};
+use fs::Fs;
 use fuse::{Caller, Entry, Ino, RenameFlags, Result};
 
 use super::MountedFs;
@@ -16,7 +16,7 @@ impl MountedFs {
         let request = self.replies.name_request(parent, name);
         let link = |fs: Arc<Fs>| async move {
             self.sessions.check_link(ino)?;
-            Changes(&fs).link(ino_in(ino), ino_in(parent), name).await
+            fs.link(ino_in(ino), ino_in(parent), name).await
         };
         let mut entry = self.guarded_change(Change::Link, &[ino, parent], link).await?;
         self.pages.announce_unconditional(&mut entry).await;
@@ -38,7 +38,7 @@ impl MountedFs {
             if flags.exchange {
                 self.sessions.check_rename(&fs, new, to.1).await?;
             }
-            Changes(&fs).rename_inodes((old, from.1), (new, to.1), mode).await
+            fs.rename_inodes((old, from.1), (new, to.1), mode).await
         };
         let inodes = self.guarded_change(Change::Removal, &[from.0, to.0], rename).await?;
         self.replies.name_moved(from, to, flags.exchange);
@@ -67,7 +67,7 @@ impl MountedFs {
         let (old, new) = (ino_in(from.0), ino_in(to.0));
         let rename = |fs: Arc<Fs>| async move {
             self.sessions.check_rename(&fs, old, from.1).await?;
-            Changes(&fs).rename_whiteout(old, from.1, new, to.1, mode, caller_in(caller)).await
+            fs.rename_whiteout(old, from.1, new, to.1, mode, caller_in(caller)).await
         };
         self.guarded_change(Change::Removal, &[from.0, to.0], rename).await?;
         // The kernel drops its entry for the old name, as after any rename.

@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use fs::{Changes, FileError, Fs};
+use fs::Fs;
 use fuse::{Entry, Ino, NewNode, OpenFlags, Opened, Result, can_inspect, current_call};
 
 use super::{MountedFs, calling_process};
@@ -117,7 +117,7 @@ impl MountedFs {
     ) -> Result<(Entry, Opened)> {
         let new = &new;
         let create = |fs: Arc<Fs>| async move {
-            Changes(&fs).create_unnamed(ino_in(parent), u32::from(new.mode), creator_in(new)).await
+            fs.create_unnamed(ino_in(parent), u32::from(new.mode), creator_in(new)).await
         };
         let (fs, made) = self.stale.check(self.sessions.retry_on(&[parent], create).await)?;
         if can_map(flags) {
@@ -139,12 +139,12 @@ impl MountedFs {
         let create = |fs: Arc<Fs>| async move {
             let (parent, creator) = (ino_in(parent), creator_in(new));
             if flags.exclusive {
-                return Changes(&fs).create(parent, name, mode, creator).await;
+                return fs.create(parent, name, mode, creator).await;
             }
-            match Changes(&fs).create_or_open(parent, name, mode, creator, flags.truncate).await {
+            match fs.create_or_open(parent, name, mode, creator, flags.truncate).await {
                 // Another mount created the file first. The kernel must retry, to check that the
                 // caller may open it.
-                Err(FileError::Fs(fs::Error::Exists)) => Err(fs::Error::Stale.into()),
+                Err(fs::Error::Exists) => Err(fs::Error::Stale.into()),
                 made => made,
             }
         };

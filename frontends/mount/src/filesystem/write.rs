@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use fs::{Changes, Fs};
+use fs::Fs;
 use fuse::{Allocate, Ino, Process, Result, Whence, WriteOptions};
 
 use super::{MountedFs, open};
@@ -193,7 +193,7 @@ impl MountedFs {
         let groups = &if has_fsetid { Vec::new() } else { process.groups() };
         let allocate = |fs: Arc<Fs>| async move {
             self.sessions.check_repeated(ino, first, &fs)?;
-            Changes(&fs).allocate_as(ino_in(ino), offset, length, mode, has_fsetid, groups).await
+            fs.allocate_as(ino_in(ino), offset, length, mode, has_fsetid, groups).await
         };
         let mode_changed = self.sessions.retry_on(&[ino], allocate).await;
         // The kernel keeps its cached mode across fallocate, and would still honor the setuid bit.
@@ -263,9 +263,9 @@ impl MountedFs {
         let write = |fs: Arc<Fs>| async move {
             self.sessions.check_descriptor(ino, handle)?;
             if options.append {
-                return Changes(&fs).append(ino_in(ino), bytes.clone()).await;
+                return fs.append(ino_in(ino), bytes.clone()).await;
             }
-            Changes(&fs).write(ino_in(ino), offset, bytes.clone()).await.map(|()| offset)
+            fs.write(ino_in(ino), offset, bytes.clone()).await.map(|()| offset)
         };
         let (fs, at) = self.sessions.retry_on(&[ino], write).await.map_err(error_out)?;
         if sync {

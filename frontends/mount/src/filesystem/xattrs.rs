@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use fs::{
-    Changes, Fs, is_supported_xattr,
+    Fs, is_supported_xattr,
     permissions::{ACCESS_ACL, DEFAULT_ACL, READ},
 };
 use fuse::{Errno, Ino, LOCK_PROBE_XATTR, Process, Result, XattrMode};
@@ -74,7 +74,7 @@ impl MountedFs {
         let set = |fs: Arc<Fs>| async move {
             let clears_setgid = move |gid| !process.in_group_or_capable(gid);
             let mode = xattr_mode_in(mode);
-            Changes(&fs).set_xattr_with(ino_in(ino), name, value, mode, clears_setgid).await
+            fs.set_xattr(ino_in(ino), name, value, mode, clears_setgid).await
         };
         self.guarded_change(change_of(name, false), &[ino], set).await
     }

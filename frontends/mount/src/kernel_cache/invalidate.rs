@@ -184,7 +184,7 @@ impl Invalidator {
 }
 
 #[async_trait]
-#[deny(clippy::missing_trait_methods, reason = "the defaults are for outside implementations")]
+#[deny(clippy::missing_trait_methods, reason = "the defaults suit only test doubles")]
 impl fs::KernelCache for Invalidator {
     async fn drop_pages(&self, ino: fs::InodeNo, size: fs::CurrentSize<'_>) {
         // Invalidate even without a lookup count: the reply that creates one may be in flight.

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use fs::{FileError, Fs, InodeNo};
+use fs::{Fs, InodeNo};
 use fuse::{Ino, Result};
 use parking_lot::Mutex;
 use world::{Time, World};
@@ -42,10 +42,10 @@ impl StaleRetries {
     /// starts the retry period.
     pub(crate) fn check<T>(
         &self,
-        result: std::result::Result<T, impl Into<FileError>>,
+        result: std::result::Result<T, impl Into<fs::Error>>,
     ) -> Result<T> {
         let result = result.map_err(Into::into);
-        if matches!(result, Err(FileError::Fs(fs::Error::Stale))) {
+        if matches!(result, Err(fs::Error::Stale)) {
             *self.until.lock() = self.world.clock.now() + ESTALE_RETRY_PERIOD;
         }
         result.map_err(error_out)

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use fs::{
-    Attributes, FileError,
+    Attributes,
     permissions::{ACCESS_ACL, DEFAULT_ACL, SEARCH, WRITE},
 };
 
@@ -19,8 +19,8 @@ const LABEL: &[u8] = b"user.plumeria.s3.implied";
 impl Bucket {
     pub(super) async fn make_implied(&self, parent: &Arc<Node>, name: &str) -> Result<Arc<Node>> {
         let (top, caller) = (self.root.ino(), self.user.caller());
-        let (changes, entry) = (parent.changes(), (parent.ino(), name.as_bytes()));
-        raced_unless(changes.make_labeled_directory(top, entry, caller, LABEL, label_of).await?)?;
+        let (fs, entry) = (parent.fs(), (parent.ino(), name.as_bytes()));
+        raced_unless(fs.make_labeled_directory(top, entry, caller, LABEL, label_of).await?)?;
         let made = parent.subdirectory(name).await?.ok_or(Error::Raced)?;
         // Another directory may have taken the name already.
         made.require(&self.user, WRITE | SEARCH).await?;
@@ -52,7 +52,7 @@ impl Bucket {
             return Ok(false);
         }
         match directory.require_removal(&self.user).await {
-            Err(FileError::Denied | FileError::NotOwner) => return Ok(false),
+            Err(fs::Error::Denied | fs::Error::NotOwner) => return Ok(false),
             checked => checked?,
         }
         directory.remove_if(&self.root, |now| is_same_version(&seen, now)).await.map(|()| true)

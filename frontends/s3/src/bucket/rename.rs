@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use fs::FileError;
-
 use super::{Bucket, store::Target};
 use crate::{
     conditions::Conditions,
@@ -41,13 +39,13 @@ impl Bucket {
         let directory = self.make_directories(key, &walk).await?;
         let (name, from) =
             (key.file_name().unwrap_or_default(), (parent.ino(), source.name.as_bytes()));
-        let (changes, to) = (directory.changes(), (directory.ino(), name.as_bytes()));
-        let rename = changes.move_if(self.root.ino(), to, from, |moved, now| {
+        let (fs, to) = (directory.fs(), (directory.ino(), name.as_bytes()));
+        let rename = fs.move_if(self.root.ino(), to, from, |moved, now| {
             wanted.still_hold(&source.attributes, moved)
                 && conditions.allow_replacing(seen.as_ref(), now)
         });
         let moved = match rename.await {
-            Err(FileError::CrossesQuota) => Err(reply(
+            Err(fs::Error::CrossesQuota) => Err(reply(
                 Code::InvalidRequest,
                 "The keys are in different quotas. Copy the object, and delete it.",
             )),

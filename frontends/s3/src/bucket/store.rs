@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use fs::{
-    EntryChange, FileError, FileId,
+    EntryChange, FileId,
     permissions::{SEARCH, WRITE},
 };
 
@@ -169,8 +169,8 @@ impl Bucket {
                 directory.change(&self.root, name, EntryChange::Link(file.ino()), accepts).await
             }
             Charge::WhenNamed => {
-                let (changes, entry) = (directory.changes(), (directory.ino(), name.as_bytes()));
-                let link = changes.link_on_credit_if(self.root.ino(), entry, file.ino(), accepts);
+                let (fs, entry) = (directory.fs(), (directory.ino(), name.as_bytes()));
+                let link = fs.link_on_credit_if(self.root.ino(), entry, file.ino(), accepts);
                 link.await.map_err(Error::from).and_then(raced_unless)
             }
         };
@@ -219,7 +219,7 @@ impl Bucket {
         record: Option<&[u8]>,
     ) -> Result<()> {
         if !self.may_mark(directory).await? {
-            return Err(FileError::Denied.into());
+            return Err(fs::Error::Denied.into());
         }
         if !directory.is_in_place().await? {
             return Err(Error::Raced);

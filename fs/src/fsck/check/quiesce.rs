@@ -51,7 +51,7 @@ impl<'a> QuiesceLocks<'a> {
         Self { locks, ..Self::default() }
     }
 
-    /// Keeps unknown features from being enabled, and marks the session as not of version 4.
+    /// Keeps unknown features from being enabled.
     pub(super) async fn block_unknown_features(&mut self) -> Result<(), Error> {
         let Some(locks) = self.locks else { return Ok(()) };
         for span in Features::client_locks(true) {

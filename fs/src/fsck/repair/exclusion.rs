@@ -48,7 +48,7 @@ impl<'a> Exclusion<'a> {
     /// [`super::TolerantRecovery`].
     ///
     /// # Errors
-    /// [`Error::Format`], which names the clients, if any but workers are connected or a worker does
+    /// [`Error::Refused`], which names the clients, if any but workers are connected or a worker does
     /// not leave; [`Error::Late`] if a dead session is not recovered in time.
     pub async fn acquire(
         world: &World,
@@ -66,7 +66,7 @@ impl<'a> Exclusion<'a> {
                 Self::evict_workers_and_lock(world, locks, deadline).await?
             };
             if let Some(exclusion) = locked {
-                // A read-only version 4 client needs neither lock, and may have started meanwhile.
+                // A client may have opened its session meanwhile.
                 refuse_clients(world, locks).await?;
                 return Ok(exclusion);
             }

@@ -50,12 +50,12 @@ impl InodeBlock {
 
     /// Whether the inode may get a link although its link count is zero.
     #[must_use]
-    pub const fn is_linkable(&self) -> bool {
+    pub(crate) const fn is_linkable(&self) -> bool {
         self.flag_bits & FLAG_LINKABLE != 0
     }
 
     /// Sets the result of [`Self::is_linkable`].
-    pub const fn set_linkable(&mut self, linkable: bool) {
+    pub(crate) const fn set_linkable(&mut self, linkable: bool) {
         self.flag_bits = self.flag_bits & !FLAG_LINKABLE | if linkable { FLAG_LINKABLE } else { 0 };
     }
 
@@ -67,7 +67,7 @@ impl InodeBlock {
     }
 
     /// Sets the result of [`Self::allocation`].
-    pub fn set_allocation(&mut self, word: u32) {
+    pub(crate) fn set_allocation(&mut self, word: u32) {
         put_u32(&mut self.extension, ALLOCATION - EXTENSION.start, word);
     }
 
@@ -124,7 +124,7 @@ impl InodeBlock {
 
     /// Whether the inode has storage for extended attributes.
     #[must_use]
-    pub const fn has_xattrs(&self) -> bool {
+    pub(crate) const fn has_xattrs(&self) -> bool {
         self.base.xattrs.is_some() || self.xattr_overflow.is_some()
     }
 

@@ -118,7 +118,7 @@ impl Index {
 
     /// The first of `count` consecutive free pages.
     #[must_use]
-    pub fn find_free(&self, count: u16) -> Option<u16> {
+    pub(crate) fn find_free(&self, count: u16) -> Option<u16> {
         let mut start = INDEX_PAGES;
         for pages in self.used_pages() {
             if pages.start.saturating_sub(start) >= count {

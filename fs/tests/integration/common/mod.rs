@@ -425,6 +425,10 @@ impl VirtualDisk for FaultyDisk {
     fn traffic(&self) -> Traffic {
         self.disk.traffic()
     }
+
+    async fn has_snapshots(&self) -> Result<bool, blockstore::Error> {
+        Ok(false)
+    }
 }
 
 /// A kernel cache that records invalidations.

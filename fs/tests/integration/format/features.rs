@@ -1,6 +1,6 @@
 //! Raising the format, the three classes of feature bits, and unknown inode bytes.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use blockstore::Fence;
 use fs::{
@@ -12,9 +12,9 @@ use fs::{
         superblock::{self, Superblock},
     },
 };
-use lockservice::{Clerk, Locks, Mode, Span, clerk::NoopHolder};
+use lockservice::{Locks, Mode, Span, clerk::NoopHolder};
 use tokio::sync::Semaphore;
-use world::testing::{eventually, sleep, virtual_time};
+use world::testing::{eventually, virtual_time};
 
 use super::{EOPNOTSUPP, crash, raw_disk, read_raw, write_raw};
 use crate::common::{ME, ROOT, Volume, close, errno, two};
@@ -29,13 +29,6 @@ async fn stored(volume: &Volume) -> (u32, Features) {
 async fn store(volume: &Volume, features: Features) {
     let page = read_raw(volume, SUPERBLOCK, 4096).await;
     write_raw(volume, SUPERBLOCK, &superblock::updated(&page, 2, features).unwrap()).await;
-}
-
-/// A mount's session without any lock, which is all that a read-only version 4 mount shows.
-async fn bare_session(volume: &Volume) -> Arc<Clerk> {
-    let clerk = volume.locks.open("old mount").await.unwrap();
-    clerk.attach(Arc::new(NoopHolder), None);
-    clerk
 }
 
 /// Starts a mount and closes it again.
@@ -72,45 +65,8 @@ async fn first_feature_use_raises_the_format() {
 
 #[virtual_time]
 #[test]
-async fn version_4_session_blocks_upgrade() {
-    let (volume, a, b) = two().await;
-    let old = bare_session(&volume).await;
-    let (set, enabled) = tokio::join!(
-        a.fs.set_flags(ROOT, InodeFlags::NODUMP),
-        b.fs.enable_features(Features::LARGE_XATTRS),
-    );
-    assert_eq!(errno(set), EOPNOTSUPP);
-    let message = enabled.unwrap_err().to_string();
-    assert!(message.contains("old mount") && message.contains("upgrade or stop"), "{message}");
-    assert_eq!(stored(&volume).await, (1, Features::NONE));
-
-    old.close().await.unwrap();
-    a.fs.set_flags(ROOT, InodeFlags::NODUMP).await.unwrap();
-    close(volume, a, b).await;
-}
-
-#[virtual_time]
-#[test]
-async fn late_version_4_session_reverts_upgrade() {
-    let volume = Volume::new().await;
-    let (m, disk) = volume.mount_faulty(0, Semaphore::MAX_PERMITS).await;
-    disk.writes.forget_permits(usize::MAX);
-    let (enabled, _old) = tokio::join!(m.fs.enable_features(Features::INODE_FLAGS), async {
-        // If the first check has not finished by then, it rejects the upgrade, with the same
-        // outcome.
-        sleep(Duration::from_millis(500)).await;
-        let old = bare_session(&volume).await;
-        disk.writes.add_permits(1000);
-        old
-    });
-    assert!(matches!(enabled, Err(Error::Format(_))), "{enabled:?}");
-    assert_eq!(stored(&volume).await, (1, Features::NONE));
-}
-
-#[virtual_time]
-#[test]
 async fn upgrade_survives_crash_at_any_write() {
-    let steps = [(1, Features::NONE), (2, Features::NONE), (2, Features::INODE_FLAGS)];
+    let steps = [(1, Features::NONE), (2, Features::INODE_FLAGS)];
     for (writes, expected) in steps.into_iter().enumerate() {
         let volume = Volume::new().await;
         let (m, disk) = volume.mount_faulty(0, Semaphore::MAX_PERMITS).await;
@@ -145,7 +101,7 @@ async fn unknown_features_are_handled_by_class() {
     try_mount(&volume, true).await.unwrap();
     let message = try_mount(&volume, false).await.unwrap_err().to_string();
     assert!(message.contains("or mount read-only"), "{message}");
-    assert!(matches!(check(raw_disk(&volume), None).await, Err(Error::Format(_))));
+    assert!(matches!(check(raw_disk(&volume), None).await, Err(Error::Refused(_))));
 
     store(&volume, Features { incompatible: UNKNOWN, ..Features::NONE }).await;
     for read_only in [true, false] {
@@ -161,7 +117,8 @@ async fn unknown_features_are_handled_by_class() {
 #[test]
 async fn unaware_mount_blocks_a_feature() {
     let volume = Volume::new().await;
-    let other = bare_session(&volume).await;
+    let other = volume.locks.open("other").await.unwrap();
+    other.attach(Arc::new(NoopHolder), None);
     let lock = |features: Features| Span::one(features.locks().next().unwrap());
     let can_enable = async |features| {
         other.try_acquire(lock(features), Mode::Exclusive).await.unwrap().is_some()

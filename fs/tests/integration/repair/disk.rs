@@ -55,4 +55,8 @@ impl VirtualDisk for LossyDisk {
     fn traffic(&self) -> Traffic {
         self.disk.traffic()
     }
+
+    async fn has_snapshots(&self) -> Result<bool, Error> {
+        Ok(false)
+    }
 }

@@ -55,7 +55,9 @@ async fn mounts_and_a_repair_exclude_each_other() {
         let config = Config { read_only, ..Config::default() };
         let mount = volume.mount_with(config.clone()).await;
         let refused = Exclusion::acquire(world, &*clerk, TIMEOUT).await.err();
-        assert!(matches!(&refused, Some(Error::Format(text)) if text.contains("\"test\"")));
+        assert!(
+            matches!(&refused, Some(Error::Refused(why)) if why.to_string().contains("\"test\""))
+        );
         mount.fs.close().await.unwrap();
 
         let exclusion = Exclusion::acquire(world, &*clerk, TIMEOUT).await.unwrap();
@@ -69,7 +71,7 @@ async fn mounts_and_a_repair_exclude_each_other() {
             start.await.unwrap();
         } else {
             assert!(
-                matches!(fs.start().await, Err(Error::Format(text)) if text.contains("repair"))
+                matches!(fs.start().await, Err(Error::Refused(why)) if why.to_string().contains("repair"))
             );
             exclusion.release().await.unwrap();
             fs.start().await.unwrap();

@@ -28,7 +28,7 @@ impl Machine {
     ///
     /// # Errors
     /// If the session is closing or has ended.
-    pub fn request_advisory(
+    pub(crate) fn request_advisory(
         &mut self,
         claim: LockRequest,
         wait_mode: WaitMode,
@@ -46,7 +46,7 @@ impl Machine {
     }
 
     /// Cancels a wait. A reply still follows, because the lock may already have been granted.
-    pub fn cancel_advisory(&mut self, ticket: Ticket) -> Vec<Effect> {
+    pub(crate) fn cancel_advisory(&mut self, ticket: Ticket) -> Vec<Effect> {
         let Some(pending) = self.advisory.0.get_mut(&ticket) else { return Vec::new() };
         if !std::mem::replace(&mut pending.cancelled, true) && pending.wait_mode == WaitMode::Wait {
             self.queue.push(LockOp::Cancel(ticket));
@@ -55,7 +55,7 @@ impl Machine {
     }
 
     /// Cancels a request whose caller has gone. If the lock is granted anyway, it is released.
-    pub fn abandon_advisory(&mut self, ticket: Ticket) -> Vec<Effect> {
+    pub(crate) fn abandon_advisory(&mut self, ticket: Ticket) -> Vec<Effect> {
         let effects = self.cancel_advisory(ticket);
         if let Some(pending) = self.advisory.0.get_mut(&ticket) {
             pending.abandoned = true;

@@ -195,7 +195,7 @@ impl Machine {
     }
 
     /// Requeues a batch that `shard` rejected because `group` left it in move `by`.
-    pub fn batch_rejected(
+    pub(crate) fn batch_rejected(
         &mut self,
         shard: Shard,
         seq: Seq,
@@ -217,7 +217,7 @@ impl Machine {
     }
 
     /// Call before opening a stream. Its snapshot must include every batch acknowledged so far.
-    pub fn begin_listen(&mut self, shard: Shard) {
+    pub(crate) fn begin_listen(&mut self, shard: Shard) {
         let progress = self.batches.entry(shard).or_default();
         progress.floor = progress.applied;
         progress.recent = Some(Vec::new());

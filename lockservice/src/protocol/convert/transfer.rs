@@ -1,7 +1,5 @@
 //! The encoding of a transfer of locks, as a request and as an entry of the log.
 
-use prost::Message as _;
-
 use super::{
     DecodeError, Decoded, decode_held_list, decode_session_id, encode_held, groups::decode_group,
 };
@@ -50,21 +48,4 @@ pub(crate) fn decode_transferred(transferred: &proto::Transferred) -> Decoded<Tr
         groups: groups.collect::<Decoded<_>>()?,
         held: decode_held_list(&transferred.held)?,
     })
-}
-
-impl Transfer {
-    /// Encodes the transfer as an entry of the replicated log.
-    pub(crate) fn encode(&self) -> Vec<u8> {
-        let command = proto::command::Command::Transfer(encode_transfer(self, Shard::HOME));
-        proto::Command { command: Some(command) }.encode_to_vec()
-    }
-
-    /// Decodes an entry of the log. Returns `None` unless it is a valid transfer.
-    #[must_use]
-    pub fn parse(entry: &[u8]) -> Option<Self> {
-        match proto::Command::decode(entry).ok()?.command? {
-            proto::command::Command::Transfer(transfer) => decode_transfer(&transfer).ok(),
-            _ => None,
-        }
-    }
 }

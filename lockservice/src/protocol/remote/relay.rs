@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::{StreamExt, stream::BoxStream};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Request, Status, Streaming};
+use tonic::{Request, Status, Streaming};
 use world::Time;
 
 use super::{Adapter, Remote, from_status, invalid_request, to_status};
@@ -43,9 +43,6 @@ impl Remote {
         let mut client = self.client.clone();
         let incoming = match self.world.until(deadline, client.relay(outgoing)).await {
             Ok(Ok(response)) => decoded(response.into_inner()),
-            Ok(Err(status)) if status.code() == Code::Unimplemented => {
-                return Err(Error::Protocol("this coordinator relays no messages".to_owned()));
-            }
             Ok(Err(status)) => return Err(from_status(status)),
             Err(_) => return Err(Error::Unreachable),
         };

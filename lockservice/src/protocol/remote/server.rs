@@ -38,15 +38,10 @@ pub struct Adapter {
     pub(super) names: VolumeNames,
 }
 
-/// Wraps `service` for registration with the coordinator's [`wire::Server`].
+/// Wraps `service` for registration with the coordinator's [`wire::Server`]. On a secured cluster,
+/// `names` lets nodes use the volumes of their grants.
 #[must_use]
-pub fn adapter(world: &World, service: Arc<dyn Service>) -> LockServiceServer<Adapter> {
-    adapter_with_volumes(world, service, Arc::new(|_| None))
-}
-
-/// Like [`adapter`]. On a secured cluster, `names` lets nodes use the volumes of their grants.
-#[must_use]
-pub fn adapter_with_volumes(
+pub fn adapter(
     world: &World,
     service: Arc<dyn Service>,
     names: VolumeNames,

@@ -125,7 +125,7 @@ async fn questions_about_sessions_cost_no_reports() {
         }
         sleep(Duration::from_secs(1)).await;
         // The leader then has all reports.
-        router.sessions(Time::NEVER).await.unwrap();
+        router.list_sessions(crate::Reports::Fresh, Time::NEVER).await.unwrap();
         leader.calls.store(0, Ordering::Relaxed);
         assert!(!clerks[0].may_be_silent(clerks[1].session()).await);
         let rows = clerks[0].sessions_without(Name(1)).await.unwrap();

@@ -138,18 +138,14 @@ impl Replica {
                 }
                 (Entry::Continued { .. }, Some(_)) => {}
                 (Entry::Worker { address }, Some((_, machine))) => machine.add_worker(address),
-                (Entry::Applied { at, event, counters, digest }, Some((begin, machine))) => {
+                (Entry::Applied { at, event, counters, digest }, Some((_, machine))) => {
                     let (description, before) = (format!("{event:?}"), machine.finished_tasks());
                     machine.apply(world::Time(at), event, counters);
                     if machine.finished_tasks() > before {
                         self.last_progress_term = self.term;
                     }
                     if machine.digest() != digest {
-                        let entry = self.entries;
-                        return Err(match begin.is_current_version() {
-                            true => Error::Diverged { entry, event: description },
-                            false => Error::Release(format!("replay differs at entry {entry}")),
-                        });
+                        return Err(Error::Diverged { entry: self.entries, event: description });
                     }
                 }
                 (entry, _) => {
@@ -353,20 +349,20 @@ mod tests {
 
     #[tokio::test]
     async fn other_release_journal_is_rejected() {
-        let rejection = async |version, digest| {
+        let rejection = async |version| {
             let mut fixture = Fixture::new();
             fixture.begin.version = version;
             let mut journal = fixture.journal(1, &fixture.first()).await;
             let event = Event::Joined { worker: WorkerNo(0), incarnation: 1, slots: 1, node: None };
-            journal.append(&Entry::Applied { at: 1, event, counters: None, digest }).unwrap();
+            journal.append(&Entry::Applied { at: 1, event, counters: None, digest: 0 }).unwrap();
             journal.commit().await.unwrap();
             let mut replica = Replica::new(&fixture.files, 7, &fixture.output);
             let error = replica.catch_up(Term(2)).await.unwrap_err();
             assert!(matches!(error, Error::Release(_)), "{error}");
             error.to_string()
         };
-        assert!(rejection(99, 0).await.contains("version 99"));
-        assert!(rejection(3, 12345).await.contains("differs at entry 2"));
+        assert!(rejection(99).await.contains("version 99"));
+        assert!(rejection(4).await.contains("version 4"));
     }
 
     #[tokio::test]

@@ -348,9 +348,11 @@ impl Standby {
         for _ in 0..MAX_TAKEOVER_ATTEMPTS {
             match takeover.decide(replica).await {
                 Ok(decision) => return Some(decision),
-                Err(error @ Error::Files { error: fs::Error::NotPermitted, .. })
-                    if self.is_secured =>
-                {
+                Err(
+                    error @ Error::Files {
+                        error: fs::Error::NotPermitted | fs::Error::Denied, ..
+                    },
+                ) if self.is_secured => {
                     return abandon(format!(
                         "the submitter has lost access to the output: {error}"
                     ));

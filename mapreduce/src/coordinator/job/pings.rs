@@ -7,6 +7,7 @@ use super::{
     driver::{JobDriver, Message},
     standbys,
 };
+use crate::protocol::spec::encoding::encoded_version;
 use crate::{
     coordinator::scheduler::{Event, Rules, WorkerNo},
     data::counters::Counters,
@@ -27,7 +28,8 @@ impl JobDriver {
         let (world, sender, job, term) = (self.world.clone(), self.sender(), self.id, self.term.0);
         let (view, mut standbys) = (self.state.view.subscribe(), self.state.standbys.subscribe());
         let (output, recent) = (self.spec.output.clone(), self.state.recent.clone());
-        let (service, required_version) = (self.service(worker), self.spec.required_version());
+        let service = self.service(worker);
+        let required_version = encoded_version(&self.encoded);
         let submitter = self.submitter.clone();
         let node = self.hosts.at(&self.workers[worker.0 as usize]);
         let mut joining = Some(self.state.joining.subscribe());

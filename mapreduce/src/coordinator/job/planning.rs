@@ -1,9 +1,4 @@
-//! Plans a job: finds its input, divides the input into splits, and decides whether version 4
-//! workers may take part.
-//!
-//! A version 4 worker reads unknown formats as text. If the job has such workers, the planner
-//! probes every file to learn whether they can help. Otherwise it probes only the files that are
-//! large enough to split, and requires current workers.
+//! Plans a job: finds its input, and divides the input into splits.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -17,7 +12,6 @@ use crate::{
     api::JobRegistry,
     coordinator::{locality::HostList, sample},
     data::{
-        codec::Codec,
         files::Files,
         input::{
             csv,
@@ -33,10 +27,7 @@ use crate::{
     protocol::{
         peers::{Peers, WorkerAddress},
         progress::Progress,
-        spec::{
-            JobSpec, Program,
-            encoding::{ENVELOPE_VERSION, INPUT_CHECK_VERSION, SHARING_VERSION},
-        },
+        spec::{JobSpec, Program, encoding::SPEC_VERSION},
     },
 };
 
@@ -63,66 +54,22 @@ pub(super) struct Planner<'a> {
     pub(super) progress: &'a watch::Sender<Progress>,
 }
 
-/// The addresses and spec versions of the workers that replied.
-#[derive(Default)]
-struct WorkerVersions(Vec<(String, u32)>);
-
-impl WorkerVersions {
-    fn older_than(&self, version: u32) -> Vec<&str> {
-        let older = self.0.iter().filter(|(_, found)| *found < version);
-        older.map(|(worker, _)| worker.as_str()).collect()
-    }
-}
-
 impl Planner<'_> {
     /// Returns the splits. Adds sampled key ranges to `spec` if the job needs a total order.
     pub(super) async fn plan(&self, spec: &mut JobSpec) -> Result<Vec<Split>, Error> {
         let (input, versions) = tokio::join!(self.readable_input(spec), self.worker_versions());
-        self.plan_for(spec, &input?, &versions).await
-    }
-
-    async fn plan_for(
-        &self,
-        spec: &mut JobSpec,
-        input: &[InputFile],
-        versions: &WorkerVersions,
-    ) -> Result<Vec<Split>, Error> {
+        let input = input?;
+        check_workers(&versions)?;
         let paths = input.iter().map(|file| file.path.as_str()).collect();
         spec.named_from = find::named_from(&spec.inputs, &paths);
-        // Any worker may have to take the job over, so the oldest one decides its rules.
-        for version in [ENVELOPE_VERSION, SHARING_VERSION] {
-            if !versions.0.is_empty() && versions.older_than(version).is_empty() {
-                spec.require_version(version);
-            }
-        }
-        let mut cause = "the job's options".to_owned();
         let splits = if let Some(lines) = spec.lines_per_map() {
-            nline::splits((self.world, self.files), input, &spec.read_options(), lines.get())
+            nline::splits((self.world, self.files), &input, &spec.read_options(), lines.get())
                 .await?
         } else {
-            let (mut splits, unreadable) = self.split_by_size(spec, input).await?;
-            if let Some(file) = unreadable.filter(|_| spec.required_version() == 0) {
-                cause = format!("the input {}", fs::path::display(&file.path));
-                spec.exclude_version_4_workers();
-            }
+            let mut splits = self.split_by_size(spec, &input).await?;
             HostList::of(self.workers).find(self.files.as_ref(), &mut splits).await?;
             splits
         };
-        let outdated = versions.older_than(spec.required_version());
-        if !outdated.is_empty() {
-            let workers = outdated.join(", ");
-            let problem = format!("these workers need an upgrade to handle {cause}: {workers}");
-            if outdated.len() == versions.0.len() {
-                return Err(Error::Spec(problem));
-            }
-            tracing::warn!("{problem}; the job runs without them");
-        }
-        let mut unchecked = versions.older_than(INPUT_CHECK_VERSION);
-        unchecked.retain(|worker| !outdated.contains(worker));
-        if !unchecked.is_empty() {
-            let workers = unchecked.join(", ");
-            tracing::warn!("these workers need an upgrade to notice a changed input: {workers}");
-        }
         warnings::before(spec, &splits).iter().for_each(|warning| tracing::warn!("{warning}"));
         if let (Program::Native { name, arguments }, None) = (&spec.program, &spec.shuffle) {
             let job = self.programs.build(name, arguments)?;
@@ -158,19 +105,17 @@ impl Planner<'_> {
         IdentifiedFile::new(self.files, mounts, file).await
     }
 
-    /// Returns the splits, and the first probed file that a version 4 worker would misread.
-    async fn split_by_size<'i>(
+    async fn split_by_size(
         &self,
         spec: &JobSpec,
-        input: &'i [InputFile],
-    ) -> Result<(Vec<Split>, Option<&'i InputFile>), Error> {
+        input: &[InputFile],
+    ) -> Result<Vec<Split>, Error> {
         let target = match spec.together {
             true => plan::choose_split_size(input, self.workers.len(), spec.split_bytes),
             false => spec.split_bytes,
         };
-        let (options, probe_all) = (spec.read_options(), spec.required_version() == 0);
-        let probed: Vec<_> =
-            input.iter().filter(|file| probe_all || file.size() > target).collect();
+        let options = spec.read_options();
+        let probed: Vec<_> = input.iter().filter(|file| file.size() > target).collect();
         let probes: Vec<_> =
             probed.iter().map(|file| probe(self.world, self.files, file, &options)).collect();
         let decodings: Vec<_> =
@@ -183,15 +128,11 @@ impl Planner<'_> {
             together: spec.together,
             splittable: splittable.map(|(file, _)| file.path.as_str()).collect(),
         };
-        let unreadable = probed().find(|(file, decoding)| !version_4_reads(file, *decoding));
-        let splits = if spec.is_csv() {
-            let plain = probed().filter(|(_, decoding)| *decoding == Decoding::None);
-            self.split_csv(spec, input, &plain.map(|(file, _)| file.path.as_str()).collect())
-                .await?
-        } else {
-            plan::splits(input, &split_options)
-        };
-        Ok((splits, unreadable.map(|(file, _)| file)))
+        if !spec.is_csv() {
+            return Ok(plan::splits(input, &split_options));
+        }
+        let plain = probed().filter(|(_, decoding)| *decoding == Decoding::None);
+        self.split_csv(spec, input, &plain.map(|(file, _)| file.path.as_str()).collect()).await
     }
 
     /// Reads the large CSV files among the `plain` ones to divide them. Any other file is one split.
@@ -246,103 +187,71 @@ impl Planner<'_> {
 
     /// Asks the workers for their versions. A late reply is harmless, because the coordinator checks
     /// the version again when a worker joins the job.
-    async fn worker_versions(&self) -> WorkerVersions {
+    async fn worker_versions(&self) -> Vec<(String, u32)> {
         let mut replies = FuturesUnordered::new();
         for worker in self.workers {
             let service = self.peers.get(worker);
             replies.push(async move { Some((worker, service.ok()?.hello().await.ok()?)) });
         }
-        let mut versions = WorkerVersions::default();
+        let mut versions = Vec::new();
         let mut deadline = self.world.clock.now() + FIRST_VERSION_TIMEOUT;
         while let Ok(Some(reply)) = self.world.until(deadline, replies.next()).await {
             let Some((worker, hello)) = reply else { continue };
             deadline = deadline.min(self.world.clock.now() + OTHER_VERSIONS_TIMEOUT);
-            versions.0.push((worker.to_string(), hello.spec_version));
+            versions.push((worker.to_string(), hello.spec_version));
         }
-        versions.0.sort();
+        versions.sort();
         versions
     }
 }
 
-/// Whether a version 4 worker reads `file` correctly. Such a worker knows only the extensions `.gz`
-/// and `.bz2`, in lower case, and only UTF-8 names.
-fn version_4_reads(file: &InputFile, decoding: Decoding) -> bool {
-    let is_decoded = match decoding {
-        Decoding::None => true,
-        Decoding::ByExtension(codec @ (Codec::Gzip | Codec::Bzip2)) => {
-            file.path.ends_with(codec.extension())
-        }
-        Decoding::ByExtension(_) | Decoding::Other => false,
-    };
-    is_decoded && *fs::path::unescape(&file.path) == *file.path.as_bytes()
+/// Fails if all workers that have replied are too old for the job.
+fn check_workers(versions: &[(String, u32)]) -> Result<(), Error> {
+    let outdated = versions.iter().filter(|(_, version)| *version < SPEC_VERSION);
+    let outdated: Vec<_> = outdated.map(|(worker, _)| worker.as_str()).collect();
+    if outdated.is_empty() {
+        return Ok(());
+    }
+    let problem = format!("these workers need an upgrade to this release: {}", outdated.join(", "));
+    if outdated.len() == versions.len() {
+        return Err(Error::Spec(problem));
+    }
+    tracing::warn!("{problem}; the job runs without them");
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
-    use world::World;
-
-    use super::{Planner, WorkerVersions};
+    use super::*;
     use crate::{
-        api::JobRegistry,
-        coordinator::journal::Begin,
-        data::{
-            codec::{Codec, encode::Encoder},
-            files::{Files, local::LocalFiles},
-        },
-        protocol::{peers::Peers, spec::JobSpec},
+        coordinator::{journal::Begin, scheduler::Rules},
+        data::files::local::LocalFiles,
     };
 
-    /// Plans a job over one file. Returns the version of the job's journal, or the error.
-    async fn plan(name: &str, bytes: &[u8], versions: &WorkerVersions) -> Result<u32, String> {
-        let (world, dir) = (World::real(), tempfile::tempdir().unwrap());
+    #[tokio::test]
+    async fn job_gets_the_current_rules_although_no_worker_answers() {
+        let world = World::real();
+        let input = tempfile::NamedTempFile::new().unwrap();
         let files: Arc<dyn Files> = Arc::new(LocalFiles::new(&world));
-        let path = format!("{}/{name}", dir.path().display());
-        let ino = files.create(&path).await.unwrap();
-        files.write(ino, 0, bytes.to_vec().into()).await.unwrap();
-        let (peers, programs) = (&Peers::new(&world, None), &JobRegistry::builtin());
-        let progress = &tokio::sync::watch::Sender::default();
-        let planner =
-            Planner { world: &world, files: &files, peers, workers: &[], programs, progress };
-        let mut spec = JobSpec { inputs: vec![path], ..JobSpec::default() };
-        let input = planner.readable_input(&spec).await.unwrap();
-        planner.plan_for(&mut spec, &input, versions).await.map_err(|error| error.to_string())?;
-        Ok(Begin::new(1, spec.encode(), Vec::new(), Vec::new()).version)
+        let planner = Planner {
+            world: &world,
+            files: &files,
+            peers: &Peers::new(&world, None),
+            workers: &[],
+            programs: &JobRegistry::builtin(),
+            progress: &watch::Sender::default(),
+        };
+        let inputs = vec![input.path().display().to_string()];
+        let mut spec = JobSpec { inputs, ..JobSpec::default() };
+        let splits = planner.plan(&mut spec).await.unwrap();
+        assert_eq!(Begin::new(1, spec.encode(), splits, Vec::new()).rules(), Rules::Current);
     }
 
-    fn gzip(bytes: &[u8]) -> Vec<u8> {
-        let mut encoder = Encoder::new(Codec::Gzip).unwrap();
-        [encoder.compress(bytes).unwrap(), encoder.finish().unwrap()].concat()
-    }
-
-    #[tokio::test]
-    async fn oldest_worker_decides_the_rules() {
-        for (versions, journal) in [([9, 9], 7), ([8, 9], 6), ([0, 9], 5)] {
-            let workers = versions.map(|version| (format!("host:{version}"), version));
-            assert_eq!(plan("a", b"text", &WorkerVersions(workers.into())).await, Ok(journal));
-        }
-    }
-
-    #[tokio::test]
-    async fn version_4_workers_get_only_input_that_they_read_correctly() {
-        let workers = [("host:1".to_owned(), 0), ("host:2".to_owned(), 5)];
-        let [old, mixed, current] =
-            [&workers[..1], &workers[..], &workers[1..]].map(|some| WorkerVersions(some.to_vec()));
-        for (name, bytes) in [("a", b"text".to_vec()), ("a.gz", gzip(b"text"))] {
-            assert_eq!(plan(name, &bytes, &old).await, Ok(5));
-            assert_eq!(plan(name, &bytes, &mixed).await, Ok(5));
-            // The file is not probed, so a worker that is downgraded later must refuse the job.
-            assert_eq!(plan(name, &bytes, &current).await, Ok(6));
-        }
-        let wide = b"\xff\xfea\0".to_vec();
-        for (name, bytes) in
-            [("a", gzip(b"text")), ("a.GZ", gzip(b"text")), ("a.gz", gzip(&wide)), ("a", wide)]
-        {
-            let error = plan(name, &bytes, &old).await.unwrap_err();
-            assert!(error.contains(&format!("/{name}: host:1")), "{error}");
-            assert_eq!(plan(name, &bytes, &mixed).await, Ok(6));
-            assert_eq!(plan(name, &bytes, &WorkerVersions::default()).await, Ok(6));
-        }
+    #[test]
+    fn job_needs_one_worker_of_this_release() {
+        let workers = [("old".to_owned(), SPEC_VERSION - 1), ("new".to_owned(), SPEC_VERSION)];
+        check_workers(&workers).unwrap();
+        let error = check_workers(&workers[..1]).unwrap_err().to_string();
+        assert!(error.ends_with("upgrade to this release: old"), "{error}");
     }
 }

@@ -79,7 +79,7 @@ fn error(error: &io::Error) -> fs::Error {
         io::ErrorKind::StorageFull => fs::Error::NoSpace,
         io::ErrorKind::NotADirectory => fs::Error::NotDirectory,
         io::ErrorKind::DirectoryNotEmpty => fs::Error::NotEmpty,
-        _ => fs::Error::Format(error.to_string()),
+        _ => fs::Error::Local(error.to_string()),
     }
 }
 

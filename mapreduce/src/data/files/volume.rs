@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use async_trait::async_trait;
 use bytes::Bytes;
 use fs::{
-    Attributes, FileError, Fs, Handle, InodeNo, Links, Removal, View, escaped_path,
+    Attributes, Fs, Handle, InodeNo, Links, Removal, View, escaped_path,
     permissions::{READ, SEARCH, User},
 };
 use parking_lot::Mutex;
@@ -50,7 +50,7 @@ impl VolumeFiles {
 impl Files for VolumeFiles {
     async fn stat(&self, path: &str) -> Result<Option<Stat>, fs::Error> {
         match self.view().find(&escaped_path(path), Links::Never).await {
-            Err(FileError::Fs(fs::Error::NotFound)) => Ok(None),
+            Err(fs::Error::NotFound) => Ok(None),
             found => Ok(Some(self.remember(&found?.attributes))),
         }
     }

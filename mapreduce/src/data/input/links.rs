@@ -53,7 +53,7 @@ impl Mounts {
         for path in &self.covered {
             match files.stat(path).await {
                 Ok(stat) => inodes.extend(stat.map(|stat| stat.ino)),
-                Err(fs::Error::NotDirectory | fs::Error::NotPermitted) => {}
+                Err(fs::Error::NotDirectory | fs::Error::NotPermitted | fs::Error::Denied) => {}
                 Err(error) => return Err(Error::files(format!("looking up {path}"), error)),
             }
         }

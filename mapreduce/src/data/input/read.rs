@@ -179,7 +179,7 @@ impl Reader {
                 self.decode(piece, data, EVERYTHING).await?;
             } else {
                 let reason = "the file is not plain text, but was split as such; submit the job \
-                              again with a current release";
+                              again";
                 return Err(Error::Input { path: piece.path.clone(), reason: reason.into() }.into());
             }
             self.send(ReadEvent::Close).await?;

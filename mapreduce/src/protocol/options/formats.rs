@@ -49,7 +49,7 @@ impl RawOptions {
             return Ok(None);
         }
         Ok(Some(match class.map(class_name) {
-            // Hadoop's default is deflate, but programs rely on the gzip output of version 4.
+            // Hadoop's default is deflate, which few other programs read.
             None | Some("GzipCodec" | "DefaultCodec") => Codec::Gzip,
             Some("DeflateCodec") => Codec::Deflate,
             Some("BZip2Codec") => Codec::Bzip2,

@@ -141,14 +141,14 @@ fn interpreted_script(command: &mut CommandLine) -> Option<&mut String> {
 
 #[cfg(test)]
 mod tests {
-    use crate::protocol::options::{Options, parse_with_scripts};
+    use crate::protocol::options::{self, Options};
 
     /// Parses `words` in a directory that has `files`.
     fn parse<'a>(files: &[&str], words: impl Iterator<Item = &'a str>) -> Options {
         let words = ["-input", "a", "-output", "b"].into_iter().chain(words);
         let words: Vec<_> = words.map(Into::into).collect();
         let is_file = |path: &str| files.contains(&path.trim_start_matches("./"));
-        parse_with_scripts(&words, &is_file).unwrap()
+        options::parse(&words, &is_file).unwrap()
     }
 
     #[test]

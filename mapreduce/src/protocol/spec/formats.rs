@@ -30,7 +30,6 @@ impl JobSpec {
     /// Compresses the output parts with `codec`, and gives them its extension.
     #[must_use]
     pub fn with_output_codec(mut self, codec: Codec) -> Self {
-        // All releases implement `gzip`.
         self.gzip = codec == Codec::Gzip;
         if self.gzip {
             self.properties.remove(OUTPUT_CODEC);
@@ -90,13 +89,6 @@ impl JobSpec {
             is_csv: self.is_csv(),
             max_record_bytes: self.max_record_bytes(),
         }
-    }
-
-    /// Whether the job has any of these settings, which version 4 workers would ignore.
-    pub(super) fn has_format_settings(&self) -> bool {
-        [OUTPUT_CODEC, RAW_INPUT, LINES_PER_MAP]
-            .iter()
-            .any(|key| self.properties.contains_key(*key))
     }
 
     /// Validates the settings, which users can also set directly as properties.

@@ -134,7 +134,8 @@ impl Workers {
             programs: self.programs.clone(),
         };
         let cluster = Cluster { files, peers: self.peers.clone(), ballots: self.ballots.clone() };
-        self.workers.push(Worker::open(&self.world, &cluster, config).await.unwrap());
+        self.workers
+            .push(Worker::open(&self.world, &cluster, config, Default::default()).await.unwrap());
     }
 
     pub(crate) async fn run(

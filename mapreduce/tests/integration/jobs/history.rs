@@ -54,7 +54,7 @@ fn shell(output: &str, mapper: &str) -> JobSpec {
     let words = ["-input", "/in", "-output", output, "-mapper", mapper, "-reducer", "cat"];
     let more = ["-D", "plumeria.shell=true", "-D", "mapreduce.map.maxattempts=2"];
     let words: Vec<_> = words.iter().chain(&more).map(|word| (*word).to_owned()).collect();
-    let options = streaming_options(&words).unwrap();
+    let options = streaming_options(&words, &|_| false).unwrap();
     let spec = options.into_spec(vec!["/in".to_owned()], output.to_owned(), Vec::new());
     // On a slow machine, a backup attempt would add a log.
     JobSpec { backups: (false, false), ..spec }

@@ -29,7 +29,6 @@ async fn submitter_owns_the_output() {
     check(&files, "/results/out", &expected, 3);
     let made = ["results", "results/out", "results/out/_SUCCESS", "results/out/part-00002"];
     assert_eq!(made.map(|name| files.owner(&format!("/{name}"))), [7; 4]);
-    // Older releases submit jobs without a user, which run as root.
     workers.run(&files, harness::spec("/out")).await.unwrap();
     assert_eq!(["/out", "/out/part-00000"].map(|path| files.owner(path)), [0; 2]);
 }
@@ -77,7 +76,7 @@ async fn uploads_are_shipped_and_cleaned_up() {
     workers.ballots = Some(election.for_session(&workers.world, 1));
     workers.add(files.clone(), 64 << 20).await;
     let words = ["-input", "/in", "-output", "/out", "-mapper", "sort given -", "-reducer", "cat"];
-    let options = streaming_options(&words.map(str::to_owned)).unwrap();
+    let options = streaming_options(&words.map(str::to_owned), &|_| false).unwrap();
     let (path, name) = (upload_path("/out", "given"), "given".to_owned());
     let shipped = vec![ShippedFile { path, name: name.clone(), archive: false }];
     let spec = options.into_spec(vec!["/in".to_owned()], "/out".to_owned(), shipped);

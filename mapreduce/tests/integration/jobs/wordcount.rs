@@ -98,7 +98,7 @@ async fn failed_task_waits_for_a_worker_that_answers_late() {
     let places = [workers.places(), vec![config.place.clone()]].concat();
     let remote =
         Cluster { files: files.clone(), peers: Peers::new(world, Some(me)), ballots: None };
-    let late = Worker::open(world, &remote, config).await.unwrap();
+    let late = Worker::open(world, &remote, config, Default::default()).await.unwrap();
     let listener = wire::listen(world, &address).await.unwrap();
     let serve = async {
         world.clock.sleep(Duration::from_millis(300)).await;
@@ -140,7 +140,7 @@ async fn dead_remote_workers_maps_run_again() {
         // Each worker has its own peers, as it would in a separate process.
         let peers = Peers::new(&world, Some(me));
         let cluster = Cluster { files, peers, ballots: None };
-        let worker = Worker::open(&world, &cluster, config).await.unwrap();
+        let worker = Worker::open(&world, &cluster, config, Default::default()).await.unwrap();
         let server = wire::Server::new(&world, me).service(server(&worker));
         serving.push((server.serve(&address).await.unwrap(), worker));
         places.push(place);

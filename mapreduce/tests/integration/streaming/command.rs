@@ -96,7 +96,7 @@ fn unused_hadoop_properties_are_listed() {
     let arguments = ["-input", "/in", "-output", "/out", "-D", "mapreduce.job.queuename=q"];
     let more = ["-D", "mapred.reduce.tasks=2", "-D", "my.own=x", "-D", "io.file.buffer.size=1"];
     let arguments: Vec<_> = arguments.iter().chain(&more).map(|text| (*text).to_owned()).collect();
-    let options = mapreduce::streaming_options(&arguments).unwrap();
+    let options = mapreduce::streaming_options(&arguments, &|_| false).unwrap();
     assert_eq!(options.ignored, ["io.file.buffer.size", "mapreduce.job.queuename"]);
 }
 

@@ -87,7 +87,8 @@ impl Sandbox {
         let arguments: Vec<_> =
             options.iter().map(|text| text.replace('@', &self.text(""))).collect();
         let arguments: Vec<_> = arguments.iter().map(|text| text.replace("//", "/")).collect();
-        let options = streaming_options(&arguments).map_err(|error| error.to_string())?;
+        let options =
+            streaming_options(&arguments, &|_| false).map_err(|error| error.to_string())?;
         let give = |give: &mapreduce::FileToShip| ShippedFile {
             path: give.path.clone(),
             name: give.name.clone(),

@@ -164,11 +164,10 @@ impl Comparison<'_> {
 
     fn print(&self, what: &str, values: (f64, f64), speed: Option<Speed>) {
         if self.options.json {
-            // Releases printed `goal` and `reached`, so the keys remain.
             let line = serde_json::json!({
                 "what": what, self.sides[0].name: values.0, self.sides[1].name: values.1,
                 "speed": speed.map(|speed| speed.median),
-                "speed_interval": speed.map(|speed| speed.interval), "goal": null, "reached": null,
+                "speed_interval": speed.map(|speed| speed.interval),
             });
             return println!("{line}");
         }

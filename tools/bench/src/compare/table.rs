@@ -124,9 +124,7 @@ fn layout(lines: &[Vec<String>], format: Format) -> String {
 
 /// One JSON line.
 pub(super) fn to_json(one: &Measurement, round_trip: Option<(Duration, Duration)>) -> Value {
-    // Releases printed these keys. They remain, with the values of a row that had no goal.
-    let mut line =
-        json!({ "goal": "none", "value": null, "reached": null, "required": null, "target": null });
+    let mut line = json!({});
     line["what"] = match round_trip {
         Some((wanted, _)) => {
             json!(format!("{} ({} ms round trip)", one.row.name, wanted.as_millis()))
@@ -205,7 +203,6 @@ Wrong results on Plumeria: none. Wrong results on MooseFS: 7 stale reads.
             "what": "appends", "plumeria": 8000.0, "bindfs": null, "local": null,
             "moosefs": 400.0, "cephfs": null, "juicefs": null, "juicefs_on_s3": null, "baseline": null,
             "rounds": 3, "round_trip_ms": null,
-            "goal": "none", "value": null, "reached": null, "required": null, "target": null,
         });
         assert_eq!(to_json(&appends(), None), expected);
     }

@@ -18,7 +18,7 @@ use blockstore::{
     ids::{GroupBits, ServerId, Volume},
     map::{MapClient, MapConfig, MapServer, MapService, RemoteMap, ServerState},
     protocol::bulk::ConnectionPool,
-    protocol::message::Dial,
+    protocol::service::Dial,
     server::{Server, ServerConfig},
 };
 use launcher::{Launcher, free_ports};
@@ -155,7 +155,9 @@ impl InProcess {
             let data_dir = dir.join(id.to_string());
             fs::create_dir_all(&data_dir)?;
             let (own, config) = (world.clone(), EngineConfig::new(data_dir, CLUSTER, id));
-            let store = Arc::new(world.blocking(move || Engine::open(&own, config)).await?);
+            let store = Arc::new(
+                world.blocking(move || Engine::open(&own, config, &Default::default())).await?,
+            );
             let config = ServerConfig::new(id, Address::Unix(format!("/nowhere/{id}").into()));
             let (link, dial) = (Arc::new(map.clone()), Arc::new(dialer.clone()));
             let server = Server::start(world, config, store, link, dial).await?;

@@ -10,7 +10,11 @@ use anyhow::{Context as _, Result, ensure};
 use async_trait::async_trait;
 use blockstore::{
     ids::ServerId,
-    protocol::message::{Dial, Freshness, Reply, Request, Service, Unanswered},
+    protocol::{
+        message::Freshness,
+        request::{Read, Reply, Request},
+        service::{Dial, Service, Unanswered},
+    },
 };
 use parking_lot::Mutex;
 use serde_json::json;
@@ -95,14 +99,14 @@ async fn costs(cluster: &Processes, time: Duration) -> Result<Vec<f64>> {
         let read = move |at: u64| {
             let (service, deadline) =
                 (Arc::clone(&service), world.clock.now() + Duration::from_secs(5));
-            let request = Request::Read {
+            let request = Request::Read(Read {
                 group,
                 chain: version,
                 volume: VOLUME,
                 offset: at % 4096 * PAGE,
                 length: PAGE as u32,
                 freshness: Freshness::Strong,
-            };
+            });
             async move {
                 let reply = service.call(request, deadline).await?;
                 ensure!(matches!(reply, Reply::Data { .. }), "{reply:?}");

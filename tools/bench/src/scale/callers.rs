@@ -9,6 +9,10 @@ use std::{
 };
 
 use anyhow::{Context as _, Result};
+use blockstore::protocol::{
+    identity::Claim,
+    link::{Answer, Call},
+};
 use blockstore::{
     Fence, Space, SpaceRequest,
     ids::{Incarnation, ServerId},
@@ -79,7 +83,7 @@ impl Callers {
             let (server, id, past) = (ServerId(number), number.into(), RestartState::Nothing);
             let new =
                 Registration { server, directory: id, start: id, address, past, space: SPACE };
-            map.register(new, self.request()).await?;
+            call(&*map, Call::Register(new), self.request()).await?;
         }
         Ok(())
     }
@@ -99,17 +103,20 @@ impl Callers {
                 equal,
                 ..Heartbeat::default()
             };
-            let mut update = match map.heartbeat(heartbeat, self.request()).await {
+            let mut update = match call(&*map, Call::Heartbeat(heartbeat), self.request()).await {
                 Err(MapError::Expired(ServerId(1))) => return Ok(()),
-                granted => granted?.news,
+                Ok(Answer::Granted(grant)) => grant.news,
+                other => anyhow::bail!("unexpected answer to a heartbeat: {other:?}"),
             };
             if update.chains.is_empty() {
                 let end = self
                     .request()
                     .min(self.world.clock.now() + MapConfig::lease_for(SESSION_LEASE) / 3);
                 // The next heartbeat shows whether an error matters.
-                let news = map.news(server, incarnation, update.known, end).await;
-                update = news.ok().flatten().unwrap_or(update);
+                let poll = Call::News(server, incarnation, update.known);
+                if let Ok(Answer::News(Some(news))) = call(&*map, poll, end).await {
+                    update = news;
+                }
             }
             known = update.known;
             let headed =
@@ -198,4 +205,9 @@ impl Callers {
         };
         try_join::<_, _>(renew, write).await.map(|((), ())| ())
     }
+}
+
+async fn call(map: &dyn MapService, call: Call, deadline: Time) -> Result<Answer, MapError> {
+    let claim = Claim { directory: call.server().0.into(), ..Claim::default() };
+    Ok(map.checked(claim, call, deadline).await?.answer)
 }

@@ -282,7 +282,7 @@ async fn serve(engine: Arc<InMemory>, rng: Rng) -> turmoil::Result {
     let me = Identity::new(CLUSTER, NodeId(1), Role::Coordinator);
     let address = Address::Tcp((Ipv4Addr::UNSPECIFIED, PORT).into());
     let _serving = wire::Server::new(&world, me)
-        .service(lockservice::adapter(&world, server))
+        .service(lockservice::adapter(&world, server, Arc::new(|_| None)))
         .serve(&address)
         .await?;
     std::future::pending().await

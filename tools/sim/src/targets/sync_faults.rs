@@ -211,7 +211,7 @@ fn open(world: &World, dir: &Path) -> Result<Engine, String> {
         dirty_limit: 256 << 10,
         ..EngineConfig::new(dir.to_owned(), 7, ServerId(1))
     };
-    Engine::open(world, config).map_err(|error| error.to_string())
+    Engine::open(world, config, &Default::default()).map_err(|error| error.to_string())
 }
 
 impl Workload for Pages {
@@ -238,9 +238,9 @@ impl Workload for Pages {
 struct AppliedNumbers(Vec<u64>);
 
 impl StateMachine for AppliedNumbers {
-    fn apply(&mut self, _: Index, command: &[u8]) -> Bytes {
+    fn apply(&mut self, _: Index, command: &[u8]) -> Result<Bytes, replica::UnknownCommand> {
         self.0.extend(command.try_into().map(u64::from_le_bytes).ok());
-        Bytes::new()
+        Ok(Bytes::new())
     }
 
     fn checkpoint(&self) -> Box<dyn Image> {

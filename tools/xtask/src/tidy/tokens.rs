@@ -78,3 +78,13 @@ fn skip_item(tokens: &[TokenTree]) -> &[TokenTree] {
     });
     end.map_or(&[], |end| &tokens[end + 1..])
 }
+
+/// The part of a file that belongs to the product: no tool, and no test.
+pub(super) fn product_code<'a>(file: &Path, text: &'a str) -> &'a str {
+    let is_test =
+        file.iter().any(|part| part == "tests") || file.to_string_lossy().ends_with("tests.rs");
+    if is_test || file.starts_with("tools") {
+        return "";
+    }
+    text.split("\n#[cfg(test)]\nmod tests {").next().unwrap_or_default()
+}

@@ -14,8 +14,8 @@ use crate::{Damaged, GroupConfig, GroupId, Host, Image, LocalMesh, StateMachine}
 struct Echo;
 
 impl StateMachine for Echo {
-    fn apply(&mut self, _: Index, command: &[u8]) -> Bytes {
-        Bytes::copy_from_slice(command)
+    fn apply(&mut self, _: Index, command: &[u8]) -> Result<Bytes, crate::UnknownCommand> {
+        Ok(Bytes::copy_from_slice(command))
     }
 
     fn checkpoint(&self) -> Box<dyn Image> {

@@ -84,6 +84,7 @@ pub(crate) fn check_version(
         return Err(Error::damaged(path, format!("header checksum mismatch; {REBUILD_HINT}")));
     }
     let version = Version(u16::try_from(u32_at(bytes, 8)).unwrap_or(u16::MAX));
+    let versions = versions.of_files();
     if versions.contains(version) {
         Ok(version)
     } else {

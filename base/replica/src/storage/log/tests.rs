@@ -169,7 +169,7 @@ fn upgraded_log_refuses_old_release() {
     let (_, groups) = Log::open(&disk(), dir.path(), next).unwrap();
     assert_eq!(indices(&groups[&GROUP]).len(), 5);
     let later = Owner { versions: VERSIONS.next().next(), ..owner() };
-    assert!(matches!(Log::open(&disk(), dir.path(), later), Err(Error::Refused(_))));
+    assert_eq!(indices(&Log::open(&disk(), dir.path(), later).unwrap().1[&GROUP]).len(), 5);
 }
 
 #[test]

@@ -29,11 +29,11 @@ pub struct Sum {
 }
 
 impl StateMachine for Sum {
-    fn apply(&mut self, _: Index, command: &[u8]) -> Bytes {
-        let number: [u8; 8] = command[..8].try_into().unwrap();
+    fn apply(&mut self, _: Index, command: &[u8]) -> Result<Bytes, replica::UnknownCommand> {
+        let number = *command.first_chunk().ok_or(replica::UnknownCommand)?;
         self.sum += u64::from_le_bytes(number);
         self.count += 1;
-        Bytes::copy_from_slice(&self.sum.to_le_bytes())
+        Ok(Bytes::copy_from_slice(&self.sum.to_le_bytes()))
     }
 
     fn checkpoint(&self) -> Box<dyn Image> {

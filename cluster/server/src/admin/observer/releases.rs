@@ -16,17 +16,11 @@ pub(super) fn advice(
     conditions: &Conditions,
 ) -> Vec<Warning> {
     let mut processes = vec![(VERSION, "this command".to_owned())];
-    for (server, reply) in answers {
-        let Ok(report) = reply else { continue };
-        processes.push((report.as_ref().map_or("", |it| &it.version), server.to_string()));
-    }
     for (server, report) in reported(answers) {
+        processes.push((&report.version, server.to_string()));
         let supervisor = report.metrics.numbers(&catalog::SUPERVISOR_INFO).next().map(|(it, _)| it);
-        // A server that does not know the metric has a supervisor that is at least as old.
-        let is_supervised = conditions.machines.iter().any(|it| it.has(server));
-        let release = supervisor.or((is_supervised && report.version != VERSION).then_some(""));
         processes.extend(
-            release.map(|it| (it, format!("`plumeria run` on {}", conditions.place_of(server)))),
+            supervisor.map(|it| (it, format!("`plumeria run` on {}", conditions.place_of(server)))),
         );
     }
     for row in sessions.iter().filter(|row| row.state() == SessionState::Live) {

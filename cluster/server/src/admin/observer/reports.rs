@@ -13,14 +13,14 @@ use crate::admin::rows::SessionRow;
 /// A certificate is overdue after this share of the time between its renewal date and its end.
 const OVERDUE_SHARE: f64 = 0.25;
 
-/// A running server and its reply. That is `None` from a release without reports.
-pub(super) type Answer<'a> = (&'a Server, Result<Option<Report>, String>);
+/// A running server and its reply.
+pub(super) type Answer<'a> = (&'a Server, Result<Report, String>);
 
 /// The servers that have sent reports.
 pub(super) fn reported<'a>(
     answers: &'a [Answer<'_>],
 ) -> impl Iterator<Item = (&'a Server, &'a Report)> {
-    answers.iter().filter_map(|(server, reply)| Some((*server, reply.as_ref().ok()?.as_ref()?)))
+    answers.iter().filter_map(|(server, reply)| Some((*server, reply.as_ref().ok()?)))
 }
 
 /// Each directory of a server whose file system limits its inodes, with all of those and the free ones.
@@ -44,8 +44,8 @@ pub(super) fn of_block_servers(answers: &[Answer<'_>]) -> Vec<Finding> {
             Err(error) if server.up => {
                 unreachable.push(Finding::Unreachable { node, error: error.clone() });
             }
-            Err(_) | Ok(None) => {}
-            Ok(Some(report)) => {
+            Err(_) => {}
+            Ok(report) => {
                 let blocks = number(report, &catalog::SCRUB_LOST_BLOCKS).unwrap_or(0.0) as u64;
                 if blocks > 0 {
                     damage.push(Finding::BlocksLost { node, blocks });
@@ -114,7 +114,7 @@ pub(super) fn of_certificates(
 ) -> (Vec<Finding>, BTreeMap<String, i64>) {
     let servers = answers.iter().filter_map(|(server, reply)| {
         let machine = machines.iter().find(|machine| machine.has(server)).map(|it| it.node);
-        Some((machine, server.to_string(), reply.as_ref().ok()?.as_ref()?))
+        Some((machine, server.to_string(), reply.as_ref().ok()?))
     });
     let mounts = reporting(sessions).map(|(row, report)| {
         let machine = SessionOwner::of_session(row.session).map(SessionOwner::node);

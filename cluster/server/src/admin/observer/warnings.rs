@@ -64,10 +64,8 @@ fn fast_half(server: &Server, report: &Report, conditions: &Conditions) -> Optio
     Some(warning)
 }
 
-/// A server of release 0.5.0 counts only since its start.
 fn damaged_disk(server: &Server, report: &Report, conditions: &Conditions) -> Option<Warning> {
-    let count = number(report, &catalog::DISK_DAMAGE).or(number(report, &catalog::CHECKSUM_ERRORS));
-    let count = count.filter(|it| *it > 0.0)? as u64;
+    let count = number(report, &catalog::DISK_DAMAGE).filter(|it| *it > 0.0)? as u64;
     let time = number(report, &catalog::DISK_DAMAGE_TIME).map(|it| format_time(it as i64));
     let last = time.map(|time| format!(", last at {time}")).unwrap_or_default();
     let directory = report.metrics.numbers(&catalog::DISK_STALL).next().map_or("", |(dir, _)| dir);

@@ -42,7 +42,7 @@ impl Coordinators for Elections {
             checkpoint: Index(0),
             log_bytes: 0,
             rebuilding: false,
-            version: HOST_NAME_VERSION,
+            version: wire::VERSIONS.newest,
             versions: wire::VERSIONS,
             followers: (1..=3).map(NodeId).filter(|it| *it != me).map(follower).collect(),
             stopped: None,

@@ -126,14 +126,9 @@ impl<'a> Disks<'a> {
         matches!(self.dir.lock(), Err(nodes::Error::Refused(_)))
     }
 
-    /// Sets up a block server on `path`, which is empty or one of this node's earlier disks. Returns
-    /// whether it is new.
-    pub async fn add(&self, path: &Path) -> Outcome<(Disk, bool)> {
-        self.add_with(path, None).await
-    }
-
-    /// As [`Self::add`], with the disk's index and journals in `fast`.
-    pub async fn add_with(&self, path: &Path, fast: Option<&Path>) -> Outcome<(Disk, bool)> {
+    /// Sets up a block server on `path`, which is empty or one of this node's earlier disks, with its
+    /// index and journals in `fast`. Returns whether it is new.
+    pub async fn add(&self, path: &Path, fast: Option<&Path>) -> Outcome<(Disk, bool)> {
         let (path, fast) = (plan::absolute(path)?, fast.map(plan::absolute).transpose()?);
         self.forget_replaced(std::slice::from_ref(&path)).await?;
         let _lock = self.lock().await?;
@@ -174,7 +169,7 @@ impl<'a> Disks<'a> {
             .map_err(|error| {
                 Failure::from(error).context(
                     "cannot add the disk to this node's certificate, which needs the role block \
-                     or coordinator, and coordinators of release 0.3.0",
+                     or coordinator",
                 )
             })?;
         drop(listener);
@@ -261,7 +256,7 @@ impl<'a> Disks<'a> {
         Ok(nodes::block_id(node, index))
     }
 
-    /// Those numbers of `node` that the cluster has removed. A leader before version 6 names none.
+    /// Those numbers of `node` that the cluster has removed.
     async fn removed_servers(&self, client: &Client, node: u64) -> Vec<ServerId> {
         let mut report = MachineReport::default();
         report.machine = node;
@@ -284,8 +279,7 @@ impl<'a> Disks<'a> {
             clock.sleep(POLL_INTERVAL).await;
         }
         let message = format!(
-            "block server {server} is set up, but has not started: see the log of `plumeria run`, \
-             and restart that if it is from an earlier release"
+            "block server {server} is set up, but has not started: see the log of `plumeria run`"
         );
         Err(Failure::new(Kind::Failed, message))
     }
@@ -338,7 +332,7 @@ impl<'a> Disks<'a> {
 
     /// Forgets the servers that were removed, and in whose place one of `paths` has an empty disk. The
     /// supervisor does so too, but may not have run since.
-    pub async fn forget_replaced(&self, paths: &[PathBuf]) -> Outcome {
+    pub(crate) async fn forget_replaced(&self, paths: &[PathBuf]) -> Outcome {
         let pending = settings_of(&self.dir)?.pending;
         let mut disks = self.list()?;
         disks.retain(|disk| {

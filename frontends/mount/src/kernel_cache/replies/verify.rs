@@ -3,7 +3,7 @@
 
 use std::{future::pending, sync::Arc, time::Duration};
 
-use fs::{FileError, FileId, Fs};
+use fs::{FileId, Fs};
 use fuse::{Attributes, Entry, Errno, Ino, Result, Route, StaleName, WalkedInode};
 use metrics::waits::Cause;
 use tokio::sync::oneshot;
@@ -104,7 +104,7 @@ impl Replies {
                 |fs: Arc<Fs>| async move { fs.resolve_name(ino_in(directory), looked_up).await };
             let found = match self.sessions.retry(&[], resolve).await {
                 // The directory was removed. The caller reports that.
-                Err(FileError::Fs(fs::Error::Stale | fs::Error::NotDirectory)) => None,
+                Err(fs::Error::Stale | fs::Error::NotDirectory) => None,
                 found => self.stale.check(found)?,
             };
             // The generation would need the file's lock. Each request on the file compares it instead.

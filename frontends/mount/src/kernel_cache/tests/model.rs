@@ -176,7 +176,7 @@ impl Model {
     async fn fetch(&self, handle: Option<u64>, by: Process, stalls: Stalls) {
         let version = self.step(|it| it.version);
         pause(stalls.before_request).await;
-        let reply = self.mount.getattr_by(self.ino, handle, by).await.unwrap();
+        let reply = self.mount.getattr(self.ino, handle, by).await.unwrap();
         pause(stalls.after_reply).await;
         self.apply(version, reply).await;
     }
@@ -188,7 +188,8 @@ impl Model {
     /// A path walk: checks the directory's permissions, and then uses a cached name.
     pub(super) async fn resolve(&self, name: &[u8]) -> Option<Ino> {
         if self.step(|it| it.directory_valid_until) <= self.now() {
-            let (_, lifetime) = self.mount.getattr(Ino::ROOT, None).await.unwrap();
+            let (_, lifetime) =
+                self.mount.getattr(Ino::ROOT, None, Process::UNKNOWN).await.unwrap();
             self.step(|it| it.directory_valid_until = self.now() + lifetime);
         }
         if let Some((target, until)) = self.step(|it| it.names.get(name).copied())
@@ -221,7 +222,7 @@ impl Model {
 
     /// The kernel never discards this reply.
     async fn set_attributes(&self, uid: u32, set: SetAttributes, stalls: Stalls) -> Result<()> {
-        let reply = self.mount.setattr_by(self.ino, process(uid), set, false).await?;
+        let reply = self.mount.setattr(self.ino, process(uid), set, false).await?;
         pause(stalls.after_reply).await;
         self.apply(self.step(|it| it.version), reply).await;
         Ok(())

@@ -272,7 +272,7 @@ async fn delayed_removal_spares_another_users_file_in_a_sticky_directory() {
         let create = async |uid| {
             let owner = fs::Caller { uid, ..OWNER };
             other.make(directory, NAME, fs::Node::file(0o644), owner).await.unwrap();
-            mount.getattr(ino_out(directory), None).await.unwrap();
+            mount.getattr(ino_out(directory), None, Process::UNKNOWN).await.unwrap();
             // After a verification has found a changed name, the directory caches none for a while.
             pause(60_000).await;
             mount.lookup(ino_out(directory), NAME).await.unwrap();
@@ -294,7 +294,8 @@ async fn acl_keeps_setgid_only_for_the_group_at_its_change() {
     for head_start in 0..100 {
         let it = Machines::with_file(1, false).await;
         it.set_elsewhere(SetAttributes { mode: Some(0o2644), ..SetAttributes::default() }).await;
-        let set = it.kernel.mount.setxattr(it.kernel.ino, ACCESS_ACL, &acl, XattrMode::Set, owner);
+        let set =
+            it.kernel.mount.setxattr(it.kernel.ino, ACCESS_ACL, &acl, XattrMode::Set, owner.into());
         let chgrp = async {
             for _ in 0..head_start {
                 tokio::task::yield_now().await;
@@ -328,12 +329,12 @@ async fn reused_number_is_stale() {
     let old = it.kernel.ino;
     let errors = [
         it.kernel.fchmod(OWNER.uid, Stalls::default()).await.err(),
-        mount.getattr(old, None).await.err(),
+        mount.getattr(old, None, Process::UNKNOWN).await.err(),
         mount.open(old, OpenFlags::default()).await.err(),
         mount.readlink(old).await.err(),
         mount.listxattr(old).await.err(),
         mount.getxattr(old, b"user.a").await.err(),
-        mount.setxattr_by(old, b"user.a", b"", XattrMode::Set, Process::UNKNOWN).await.err(),
+        mount.setxattr(old, b"user.a", b"", XattrMode::Set, Process::UNKNOWN).await.err(),
         mount.inode_flags(old).await.err(),
         mount.link(old, Ino::ROOT, b"link").await.err(),
         mount.lookup(old, b"name").await.err(),

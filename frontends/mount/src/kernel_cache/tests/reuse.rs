@@ -48,7 +48,7 @@ async fn removed_file_is_kept_for_its_own_references_only() {
             mount.forget(ino, 1);
         }
         sleep(Duration::from_secs(30)).await;
-        assert_eq!(mount.getattr(ino, None).await.unwrap().0.size, 100);
+        assert_eq!(mount.getattr(ino, None, fuse::Process::UNKNOWN).await.unwrap().0.size, 100);
         assert!(!is_freed().await);
         it.kernel.step(|cache| cache.lacks_inode = true);
         mount.forget(ino, 1);

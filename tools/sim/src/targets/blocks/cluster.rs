@@ -9,7 +9,7 @@ use blockstore::{
     ids::{GroupBits, ServerId},
     map::{Map, MapClient, MapConfig, MapView},
     protocol::empty_disk::EmptyDiskPolicy,
-    protocol::{link::Chain, message::Service},
+    protocol::{link::Chain, service::Service},
     server::{DiskCheck, Server, ServerConfig},
 };
 use futures_util::future::BoxFuture;

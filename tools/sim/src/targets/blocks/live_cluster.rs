@@ -17,7 +17,7 @@ use blockstore::{
     client::{Client, ClientConfig},
     ids::Volume,
     map::MapClient,
-    protocol::message::Dial,
+    protocol::service::Dial,
 };
 use bytes::Bytes;
 use futures_util::future::join_all;

@@ -44,7 +44,7 @@ impl Default for MapReplica {
 
 impl Replica for MapReplica {
     fn apply(&mut self, index: Index, body: &[u8]) -> Bytes {
-        let outcome = self.map.apply(index, body);
+        let outcome = self.map.apply(index, body).expect("the command is known");
         self.copies.observe(&self.map);
         outcome
     }

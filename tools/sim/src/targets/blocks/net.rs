@@ -19,8 +19,9 @@ use blockstore::{
     ids::ServerId,
     protocol::{
         bulk::{decode_reply, decode_request, encode_reply, encode_request},
-        extended::{ExtendedReply, ExtendedRequest, JournalOp},
-        message::{Dial, Reply, Request, Service, Unanswered},
+        journal::JournalOp,
+        request::{MemberRequest, Read, Reply, Request},
+        service::{Dial, Service, Unanswered},
     },
 };
 use futures_util::FutureExt;
@@ -265,10 +266,9 @@ impl ServerConnection {
         };
         let deadline = world.clock.now() + time_left;
         world.spawn("call", async move {
-            let reply = if unverified {
-                service.read_unverified(request, deadline).await
-            } else {
-                service.call(request, deadline).await
+            let reply = match request {
+                Request::Read(read) if unverified => service.read_unverified(read, deadline).await,
+                request => service.call(request, deadline).await,
             };
             if let Ok(reply) = reply {
                 // Nobody waits for the reply to a duplicate.
@@ -318,22 +318,17 @@ impl ServerConnection {
 #[async_trait]
 impl Service for ServerConnection {
     async fn call(&self, request: Request, deadline: Time) -> Result<Reply, Unanswered> {
-        self.send(request, false, deadline).await
-    }
-
-    async fn read_unverified(&self, read: Request, deadline: Time) -> Result<Reply, Unanswered> {
-        self.send(read, true, deadline).await
-    }
-
-    async fn call_extended(
-        &self,
-        request: ExtendedRequest,
-        deadline: Time,
-    ) -> Result<ExtendedReply, Unanswered> {
         let bytes = match &request {
-            ExtendedRequest::PaddedPing => 2 * BLOCK as usize,
-            ExtendedRequest::Journal(_, JournalOp::Append { batch, .. }) => batch.bytes.len(),
-            _ => 0,
+            Request::Ping { is_padded: true } => 2 * BLOCK as usize,
+            Request::Journal(_, JournalOp::Append { batch, .. }) => batch.bytes.len(),
+            Request::Ping { .. }
+            | Request::Journal(..)
+            | Request::HasRoom { .. }
+            | Request::ListChanges(_)
+            | Request::Member(
+                MemberRequest::Digests { .. } | MemberRequest::List { chunks: Some(_), .. },
+            ) => 0,
+            _ => return self.send(request, false, deadline).await,
         };
         let deadline = deadline + self.carry(UP, bytes).await;
         let passed = self.world.until(deadline, self.pass_ports(bytes)).await;
@@ -342,10 +337,13 @@ impl Service for ServerConnection {
         let (net, world) = (self.net.clone(), self.world.clone());
         let connection =
             ServiceConnection { net, local: self.from, world, remote: self.to, service_slot };
-        let call = |server: Arc<dyn Service>, until| async move {
-            server.call_extended(request, until).await
-        };
+        let call =
+            |server: Arc<dyn Service>, until| async move { server.call(request, until).await };
         connection.ask(deadline, call).await.unwrap_or_else(|| Err(Unanswered("lost".to_owned())))
+    }
+
+    async fn read_unverified(&self, read: Read, deadline: Time) -> Result<Reply, Unanswered> {
+        self.send(Request::Read(read), true, deadline).await
     }
 }
 

@@ -20,6 +20,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use world::{Time, World};
 
 use crate::targets::blocks::net::{NodeAddr, ServiceConnection};
+use lockservice::{
+    LockGroup, MoveId, Name, Shard,
+    message::{GroupCommand, GroupPart, GroupReply, LoadRow, LocksToRecover},
+};
 
 /// How long a stream can stall before its connection is closed.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -289,11 +293,6 @@ impl Service for LockConnection {
         .await
     }
 
-    async fn sessions(&self, deadline: Time) -> Result<Vec<SessionRow>, Error> {
-        self.call(deadline, |service_slot, until| async move { service_slot.sessions(until).await })
-            .await
-    }
-
     async fn locks(&self, deadline: Time) -> Result<LockRows, Error> {
         self.call(deadline, |service_slot, until| async move { service_slot.locks(until).await })
             .await
@@ -302,5 +301,39 @@ impl Service for LockConnection {
     async fn groups(&self, deadline: Time) -> Result<Assignment, Error> {
         self.call(deadline, |service_slot, until| async move { service_slot.groups(until).await })
             .await
+    }
+
+    async fn open_owned(
+        &self,
+        _: Client,
+        _: bool,
+        _: wire::rights::SessionOwner,
+        _: Time,
+    ) -> Result<Opened, Error> {
+        unreachable!()
+    }
+
+    fn shard(&self, _: Shard) -> Option<Arc<dyn Service>> {
+        None
+    }
+
+    async fn load(&self, _: Time) -> Result<Vec<LoadRow>, Error> {
+        unreachable!()
+    }
+
+    async fn estate(&self, _: SessionId, _: Time) -> Result<LocksToRecover, Error> {
+        unreachable!()
+    }
+
+    async fn direct(&self, _: GroupCommand, _: Time) -> Result<GroupReply, Error> {
+        unreachable!()
+    }
+
+    async fn export(&self, _: LockGroup, _: MoveId, _: Name, _: Time) -> Result<GroupPart, Error> {
+        unreachable!()
+    }
+
+    async fn accuse(&self, _: SessionId, _: bool, _: Time) -> Result<(), Error> {
+        unreachable!()
     }
 }

@@ -37,7 +37,7 @@ use crate::{
 
 /// The time limit of one connection attempt.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
-/// One client in this many behaves like those of version 4, which know no loans.
+/// One client in this many has loans turned off.
 const CLIENTS_PER_ONE_WITHOUT_LOANS: u64 = 6;
 pub(super) const FIRST_CLIENT_WITHOUT_LOANS: u64 = 3;
 /// One client in this many is mounted `soft`.
@@ -181,7 +181,8 @@ impl MountParams<'_> {
 /// they end with their leases.
 async fn report_crash(world: &World, locks: &Router, dead: u64) {
     let deadline = world.clock.now() + CONNECT_TIMEOUT;
-    let sessions = locks.sessions(deadline).await.unwrap_or_default();
+    let sessions =
+        locks.list_sessions(lockservice::Reports::Fresh, deadline).await.unwrap_or_default();
     for row in sessions.iter().filter(|row| row.client.owner == format!("mount {dead}")) {
         let _ = locks.report_crash(row.session, row.client.nonce, true, deadline).await;
     }
@@ -321,9 +322,5 @@ impl Frontend for SimFrontend {
             lost => self.recorder.lock().reconnected_after_loss(self.client, lost, now),
         }
         Some(previous)
-    }
-
-    fn reports_losses(&self) -> bool {
-        true
     }
 }

@@ -85,7 +85,7 @@ fn is_lease_loss(error: &Error) -> bool {
 
 /// Returns whether a quota refused the call, which then has no effect.
 fn is_refused_by_quota(error: &Error) -> bool {
-    matches!(error.refusal(), Some(fs::RefusalKind::QuotaExceeded | fs::RefusalKind::CrossesQuota))
+    matches!(error, Error::QuotaExceeded | Error::CrossesQuota)
 }
 
 impl Worker {

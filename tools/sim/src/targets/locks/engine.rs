@@ -87,11 +87,7 @@ impl MemberEngine {
 #[async_trait]
 impl Engine for MemberEngine {
     async fn propose(&self, command: Command, deadline: Time) -> Result<Bytes, Error> {
-        self.propose_encoded(command.encode().into(), deadline).await
-    }
-
-    async fn propose_encoded(&self, command: Bytes, deadline: Time) -> Result<Bytes, Error> {
-        self.submit(EngineRequest::Propose(command), deadline).await
+        self.submit(EngineRequest::Propose(command.encode().into()), deadline).await
     }
 
     async fn barrier(&self, deadline: Time) -> Result<(), Error> {

@@ -25,6 +25,7 @@ use world::{Time, World};
 
 use super::check::LockChecker;
 use crate::runtime::rng::Rng;
+use lockservice::{Mode, Span, message::LoadRow};
 
 /// A running coordinator's world and its servers by shard; `None` while it is down.
 pub(super) type RunningCoordinator = Option<(World, Vec<Arc<Server>>)>;
@@ -462,11 +463,6 @@ impl Service for Connection {
         self.call(deadline, list).await
     }
 
-    async fn sessions(&self, deadline: Time) -> Result<Vec<SessionRow>, Error> {
-        let list = handler(|server, until| async move { server.sessions(until).await });
-        self.call(deadline, list).await
-    }
-
     async fn locks(&self, deadline: Time) -> Result<LockRows, Error> {
         let list = handler(|server, until| async move { server.locks(until).await });
         self.call(deadline, list).await
@@ -519,6 +515,43 @@ impl Service for Connection {
                 move |server, until| async move { server.accuse(session, hopeless, until).await },
             );
         self.call(deadline, accuse).await
+    }
+
+    async fn open_owned(
+        &self,
+        _: Client,
+        _: bool,
+        _: wire::rights::SessionOwner,
+        _: Time,
+    ) -> Result<Opened, Error> {
+        unreachable!()
+    }
+
+    async fn relay(
+        &self,
+        _: SessionId,
+        _: Namespace,
+        _: Time,
+    ) -> Result<lockservice::relay::Relay, Error> {
+        Err(Error::Protocol("the simulation does not carry this call".to_owned()))
+    }
+
+    async fn find_silent_blockers(
+        &self,
+        _: SessionId,
+        spans: &[Span],
+        _: Mode,
+        _: Time,
+    ) -> Result<Vec<bool>, Error> {
+        Ok(vec![false; spans.len()])
+    }
+
+    async fn report_crash(&self, _: SessionId, _: u64, _: bool, _: Time) -> Result<(), Error> {
+        unreachable!()
+    }
+
+    async fn load(&self, _: Time) -> Result<Vec<LoadRow>, Error> {
+        unreachable!()
     }
 }
 

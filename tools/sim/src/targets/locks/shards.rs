@@ -68,10 +68,6 @@ impl Engine for ExtraShardEngine {
         self.0.propose(&command.encode()).await.map_err(to_error)
     }
 
-    async fn propose_encoded(&self, command: Bytes, _: Time) -> Result<Bytes, Error> {
-        self.0.propose(&command).await.map_err(to_error)
-    }
-
     async fn barrier(&self, _: Time) -> Result<(), Error> {
         self.0.barrier().await.map_err(to_error)
     }

@@ -69,7 +69,8 @@ impl Replica {
     pub(super) fn run(&mut self, index: Index, body: &[u8]) -> Bytes {
         let before = self.sessions();
         let adopted_group = self.adopted_group(body);
-        let reply = replica::StateMachine::apply(&mut self.table, index, body);
+        let reply = replica::StateMachine::apply(&mut self.table, index, body)
+            .expect("the command is known");
         let after = self.sessions();
         let mut checker = self.checker.lock();
         for (gone, was_alive) in before {

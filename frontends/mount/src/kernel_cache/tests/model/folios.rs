@@ -91,7 +91,10 @@ impl Model {
     async fn send_write_back(&self, start: u64, bytes: Vec<u8>) {
         let options = WriteOptions { mapped: true, ..WriteOptions::default() };
         let handle = self.step(|it| it.mapped_handle);
-        self.mount.write(self.ino, handle, start, bytes.into(), options).await.unwrap();
+        self.mount
+            .write(self.ino, handle, start, bytes.into(), options, Process::UNKNOWN)
+            .await
+            .unwrap();
         self.step(|it| it.under_write_back.remove(&start));
         self.unlocked.notify_waiters();
     }

@@ -29,7 +29,10 @@ impl Model {
         self.drop_pages(dropped).await;
         pause(stalls.before_request).await;
         let options = WriteOptions { append: true, ..WriteOptions::default() };
-        self.mount.write(self.ino, handle, range.start(), data(length), options).await.unwrap();
+        self.mount
+            .write(self.ino, handle, range.start(), data(length), options, fuse::Process::UNKNOWN)
+            .await
+            .unwrap();
         pause(stalls.after_reply).await;
         self.drop_pages(dropped).await;
         self.raise_size(range.end());
@@ -46,7 +49,10 @@ impl Model {
         self.drop_pages(FileRange::at(at, bytes.len() as u64)).await;
         pause(stalls.before_request).await;
         let options = WriteOptions::default();
-        self.mount.write(self.ino, handle, at, bytes.to_vec().into(), options).await.unwrap();
+        self.mount
+            .write(self.ino, handle, at, bytes.to_vec().into(), options, fuse::Process::UNKNOWN)
+            .await
+            .unwrap();
     }
 
     /// A buffered write within one folio. It keeps a folio locked that is not up to date.
@@ -68,7 +74,10 @@ impl Model {
         pause(stalls.before_request).await;
         let handle = self.step(|it| it.mapped_handle);
         let options = WriteOptions::default();
-        self.mount.write(self.ino, handle, offset, bytes.to_vec().into(), options).await.unwrap();
+        self.mount
+            .write(self.ino, handle, offset, bytes.to_vec().into(), options, fuse::Process::UNKNOWN)
+            .await
+            .unwrap();
         pause(stalls.after_reply).await;
         if !is_up_to_date {
             self.unlock(start);
@@ -87,7 +96,7 @@ impl Model {
         let _lock = self.lock_inode().await;
         self.step(|it| it.is_size_unstable = true);
         let mode = Allocate::Reserve { keep_size: false };
-        self.mount.allocate(self.ino, 0, end, mode).await.unwrap();
+        self.mount.allocate(self.ino, 0, end, mode, fuse::Process::UNKNOWN).await.unwrap();
         self.zero_up_to(end).await;
         self.raise_size(end);
     }
@@ -97,7 +106,7 @@ impl Model {
         let _lock = self.lock_inode().await;
         self.step(|it| it.is_size_unstable = true);
         let set = SetAttributes { size: Some(size), ..SetAttributes::default() };
-        self.mount.setattr_by(self.ino, process(0), set, false).await.unwrap();
+        self.mount.setattr(self.ino, process(0), set, false).await.unwrap();
         let old = self.step(|it| it.size);
         self.raise_size(size);
         if old < size {

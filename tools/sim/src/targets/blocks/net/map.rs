@@ -10,16 +10,14 @@ use blockstore::{
     protocol::{
         empty_disk::{DiskReport, DiskVerdict},
         identity::{Claim, MapStatus},
-        link::{
-            Call, Checked, Heartbeat, KnownVersions, LeaseGrant, MapUpdate, Notice, Registration,
-            Verdict,
-        },
+        link::{Call, Checked, Notice, Verdict},
     },
     snapshot::{Catalog, Command},
 };
 use world::Time;
 
 use super::ServiceConnection;
+use blockstore::map::{MachineReport, MachineStatus};
 
 /// One machine's connection to the volume map at one coordinator's address.
 pub(crate) type MapConnection = ServiceConnection<dyn MapService>;
@@ -41,32 +39,6 @@ impl MapConnection {
 
 #[async_trait]
 impl MapService for MapConnection {
-    async fn register(&self, x: Registration, deadline: Time) -> Result<Incarnation, MapError> {
-        self.relay(deadline, |map, until| async move { map.register(x, until).await }).await
-    }
-
-    async fn heartbeat(
-        &self,
-        heartbeat: Heartbeat,
-        deadline: Time,
-    ) -> Result<LeaseGrant, MapError> {
-        self.relay(deadline, |map, until| async move { map.heartbeat(heartbeat, until).await })
-            .await
-    }
-
-    async fn news(
-        &self,
-        server: ServerId,
-        start: Incarnation,
-        known: KnownVersions,
-        deadline: Time,
-    ) -> Result<Option<MapUpdate>, MapError> {
-        let ask = move |map: Arc<dyn MapService>, until| async move {
-            map.news(server, start, known, until).await
-        };
-        self.relay(deadline, ask).await
-    }
-
     async fn confirm(
         &self,
         server: ServerId,
@@ -96,14 +68,6 @@ impl MapService for MapConnection {
     ) -> Result<Option<ViewUpdate>, MapError> {
         self.relay(deadline, move |map, until| async move { map.view_update(known, until).await })
             .await
-    }
-
-    async fn fence_and_flush(&self, session: Fence, deadline: Time) -> Result<bool, MapError> {
-        self.relay(
-            deadline,
-            move |map, until| async move { map.fence_and_flush(session, until).await },
-        )
-        .await
     }
 
     async fn notify(
@@ -234,5 +198,17 @@ impl MapService for MapConnection {
             map.checked(claim, call, until).await
         };
         self.relay(deadline, ask).await
+    }
+
+    async fn report_machine(&self, _: MachineReport, _: Time) -> Result<MachineStatus, MapError> {
+        unreachable!()
+    }
+
+    async fn check_adoption(&self, _: ServerId, _: u128, _: Time) -> Result<(), MapError> {
+        unreachable!()
+    }
+
+    fn local_catalog(&self) -> Arc<Catalog> {
+        Arc::default()
     }
 }

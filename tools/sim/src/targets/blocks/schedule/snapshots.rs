@@ -9,7 +9,7 @@ use blockstore::{
     client::{Client, ClientConfig},
     ids::Volume,
     map::{MAIN, MapClient, MapError},
-    protocol::message::Dial,
+    protocol::service::Dial,
     snapshot::{Catalog, Command, Snapshot, VolumeCommand},
 };
 use bytes::Bytes;

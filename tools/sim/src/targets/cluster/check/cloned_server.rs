@@ -11,6 +11,7 @@ use blockstore::{
 use world::World;
 
 use crate::targets::blocks::cluster::{LEASE, Running, server_address};
+use blockstore::protocol::{identity::Claim, link::Call};
 
 /// The invariant's name in reports.
 pub(in crate::targets::cluster) const NAME: &str = "B10 a clone of a running server is refused";
@@ -37,7 +38,9 @@ pub(in crate::targets::cluster) async fn violation(
 ) -> Option<String> {
     let (server, deadline) = (registration.server, world.clock.now() + LEASE * 10);
     while world.clock.now() < deadline {
-        match map.register(registration.clone(), world.clock.now() + LEASE).await {
+        let claim = Claim { directory: registration.directory, ..Claim::default() };
+        let call = Call::Register(registration.clone());
+        match map.checked(claim, call, world.clock.now() + LEASE).await {
             Ok(_) => return Some(format!("a clone of server {server} was admitted")),
             Err(LinkError::Unreachable(_)) => world.clock.sleep(RETRY_INTERVAL).await,
             Err(_) => return None,

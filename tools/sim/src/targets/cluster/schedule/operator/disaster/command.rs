@@ -15,7 +15,7 @@ use blockstore::{
     VirtualDisk,
     client::ClientConfig,
     map::{MAIN, MapClient, MapService},
-    protocol::message::Dial,
+    protocol::service::Dial,
 };
 use client::failure::{Failure, Kind, Outcome};
 use futures_util::future::{BoxFuture, Fuse, FutureExt as _, LocalBoxFuture};

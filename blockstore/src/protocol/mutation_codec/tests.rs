@@ -1,4 +1,4 @@
-//! Pins the released encodings of the mutations that are not writes or discards.
+//! Pins the encodings of the mutations that are not writes or discards.
 
 use super::*;
 
@@ -41,14 +41,6 @@ fn purge_keeps_its_encoding() {
     let purge = Purge { volume: VOLUME, epoch: 3, chunk: 2, blocks, durable: false };
     let change = sector(0xe9c4_0007_0000_0003, 2 * CHUNK, &[0b101, 0b10], false);
     assert_encoding(&Mutation::Purge(purge), change);
-}
-
-#[test]
-fn garbage_summary_keeps_its_encoding() {
-    let summary = |chunks| Mutation::GarbageSummary(GarbageSummary { scanned: 4, chunks });
-    let words = [1_u64, 4, 2, 50, 60].map(u64::to_le_bytes).concat();
-    assert_encoding(&summary(vec![50, 60]), sector(0xe9c3_0000_0000_0000, 0, &words, false));
-    assert_eq!(body_len(&summary(vec![1; BLOCK as usize / 8 - 3])) as u64, BLOCK);
 }
 
 #[test]

@@ -1,15 +1,13 @@
-//! The encoding of extended requests and their replies: a protobuf message as the body.
+//! The requests and replies whose body is a protobuf message.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
 
-use super::{
-    changes_codec,
-    codec::{self, Malformed},
-};
+use super::changes_codec;
 use crate::{
+    changes::{ChangePage, ListChanges},
     disk::{BLOCK, Fence},
     ids::{
         BlockId, ChainVersion, Group, ServerId, Volume,
@@ -19,13 +17,17 @@ use crate::{
         self, extended_answer::What as ReplyBody, extended_ask::What as RequestBody,
         journal_record::What as JournalBody,
     },
-    protocol::extended::{ExtendedReply, ExtendedRequest, JournalId, JournalOp, MAX_CHUNKS},
+    protocol::{
+        journal::{JournalId, JournalOp},
+        message::Malformed,
+        request::{MAX_CHUNKS, MemberRequest, Reply, Request},
+    },
     quorum::{Batch, MAX_BATCH_BYTES, MAX_REPLICAS},
 };
 
-/// The kind of every extended request.
+/// The kind of these requests.
 pub(crate) const REQUEST: u16 = 11;
-/// The kind of every reply but [`ExtendedReply::Basic`].
+/// The kind of these replies.
 pub(crate) const REPLY: u16 = 108;
 
 fn padding(is_padded: bool) -> Bytes {
@@ -33,37 +35,57 @@ fn padding(is_padded: bool) -> Bytes {
     if is_padded { Bytes::from_static(&ZEROS) } else { Bytes::new() }
 }
 
-pub(crate) fn encode_request(request: ExtendedRequest) -> Bytes {
-    let padding = padding(request == ExtendedRequest::PaddedPing);
-    let body = match request {
-        ExtendedRequest::Digests { group, chain, level, ranges } => {
-            RequestBody::Digests(pb::ListDigests {
-                group: group.0,
-                version: chain.0,
-                level: level.number().into(),
-                bounds: ranges.into_iter().flat_map(|range| [range.first, range.last]).collect(),
-            })
-        }
-        ExtendedRequest::ListChunks { group, chain, hashes, after } => {
-            let after = after.into_iter().flat_map(|id| [id.volume.0, id.block]).collect();
-            RequestBody::ListChunks(pb::ListChunks {
-                group: group.0,
-                version: chain.0,
-                hashes,
-                after,
-            })
-        }
-        ExtendedRequest::Ping | ExtendedRequest::PaddedPing => RequestBody::Ping(true),
-        ExtendedRequest::HasRoom { may_use_reserve } => {
-            RequestBody::HasRoom(pb::HasRoom { may_use_reserve })
-        }
-        ExtendedRequest::ListChanges(x) => RequestBody::ListChanges(changes_codec::request(x)),
-        ExtendedRequest::Journal(id, op) => RequestBody::Journal(journal_record(id, op)),
-    };
-    pb::ExtendedAsk { what: Some(body), padding }.encode_to_vec().into()
+/// The kind, header and body of a message.
+type Encoded = (u16, Bytes, Bytes);
+
+fn request(body: RequestBody, is_padded: bool) -> Encoded {
+    let message = pb::ExtendedAsk { what: Some(body), padding: padding(is_padded) };
+    (REQUEST, Bytes::new(), message.encode_to_vec().into())
 }
 
-pub(crate) fn decode_request(body: Bytes) -> Result<ExtendedRequest, Malformed> {
+pub(super) fn list_digests(
+    group: Group,
+    chain: ChainVersion,
+    level: DigestLevel,
+    ranges: &[HashRange],
+) -> Encoded {
+    let list = pb::ListDigests {
+        group: group.0,
+        version: chain.0,
+        level: level.number().into(),
+        bounds: ranges.iter().flat_map(|range| [range.first, range.last]).collect(),
+    };
+    request(RequestBody::Digests(list), false)
+}
+
+pub(super) fn list_chunks(
+    group: Group,
+    chain: ChainVersion,
+    hashes: Vec<u64>,
+    after: Option<BlockId>,
+) -> Encoded {
+    let after = after.into_iter().flat_map(|id| [id.volume.0, id.block]).collect();
+    let list = pb::ListChunks { group: group.0, version: chain.0, hashes, after };
+    request(RequestBody::ListChunks(list), false)
+}
+
+pub(super) fn journal(id: JournalId, op: JournalOp) -> Encoded {
+    request(RequestBody::Journal(journal_record(id, op)), false)
+}
+
+pub(super) fn list_changes(list: ListChanges) -> Encoded {
+    request(RequestBody::ListChanges(changes_codec::request(list)), false)
+}
+
+pub(super) fn ping(is_padded: bool) -> Encoded {
+    request(RequestBody::Ping(true), is_padded)
+}
+
+pub(super) fn has_room(may_use_reserve: bool) -> Encoded {
+    request(RequestBody::HasRoom(pb::HasRoom { may_use_reserve }), false)
+}
+
+pub(super) fn decode_request(body: Bytes) -> Result<Request, Malformed> {
     let ask = pb::ExtendedAsk::decode(body).map_err(|_| Malformed)?;
     Ok(match ask.what.ok_or(Malformed)? {
         RequestBody::Digests(x) => from_list_digests(&x).ok_or(Malformed)?,
@@ -74,21 +96,20 @@ pub(crate) fn decode_request(body: Bytes) -> Result<ExtendedRequest, Malformed> 
                 _ => return Err(Malformed),
             };
             let (group, chain) = (Group(x.group), ChainVersion(x.version));
-            ExtendedRequest::ListChunks { group, chain, hashes: x.hashes, after }
+            Request::Member(MemberRequest::List { group, chain, chunks: Some(x.hashes), after })
         }
         RequestBody::ListChunks(_) => return Err(Malformed),
-        RequestBody::Ping(_) if ask.padding.is_empty() => ExtendedRequest::Ping,
-        RequestBody::Ping(_) => ExtendedRequest::PaddedPing,
-        RequestBody::HasRoom(x) => ExtendedRequest::HasRoom { may_use_reserve: x.may_use_reserve },
-        RequestBody::ListChanges(x) => ExtendedRequest::ListChanges(changes_codec::from_request(x)),
+        RequestBody::Ping(_) => Request::Ping { is_padded: !ask.padding.is_empty() },
+        RequestBody::HasRoom(x) => Request::HasRoom { may_use_reserve: x.may_use_reserve },
+        RequestBody::ListChanges(x) => Request::ListChanges(changes_codec::from_request(x)),
         RequestBody::Journal(x) => {
             let (id, op) = from_journal_record(x)?;
-            ExtendedRequest::Journal(id, op)
+            Request::Journal(id, op)
         }
     })
 }
 
-fn from_list_digests(x: &pb::ListDigests) -> Option<ExtendedRequest> {
+fn from_list_digests(x: &pb::ListDigests) -> Option<Request> {
     let (level, (pairs, odd)) = (DigestLevel::from_number(x.level)?, x.bounds.as_chunks());
     let ranges: Vec<_> = pairs.iter().map(|&[first, last]| HashRange { first, last }).collect();
     let is_valid = odd.is_empty()
@@ -96,61 +117,55 @@ fn from_list_digests(x: &pb::ListDigests) -> Option<ExtendedRequest> {
         && ranges.iter().all(|range| level.divides(*range))
         && ranges.is_sorted_by(|a, b| a.last < b.first);
     let (group, chain) = (Group(x.group), ChainVersion(x.version));
-    is_valid.then_some(ExtendedRequest::Digests { group, chain, level, ranges })
+    is_valid.then_some(Request::Member(MemberRequest::Digests { group, chain, level, ranges }))
 }
 
-/// Encodes a reply as kind, header and body.
-pub(crate) fn encode_reply(reply: ExtendedReply) -> (u16, Bytes, Bytes) {
-    let padding = padding(matches!(reply, ExtendedReply::PaddedLatency(_)));
-    let body = match reply {
-        ExtendedReply::Basic(reply) => return codec::encode_reply(&reply),
-        ExtendedReply::Digests(digests) => {
-            let (hashes, digests) = digests.into_iter().unzip();
-            ReplyBody::Digests(pb::Digests { hashes, digests })
-        }
-        ExtendedReply::Latency(latency) | ExtendedReply::PaddedLatency(latency) => {
-            ReplyBody::LatencyMicros(u64::try_from(latency.as_micros()).unwrap_or(u64::MAX))
-        }
-        ExtendedReply::Batches { batches, more, copied } => {
-            let batches = batches.into_iter().map(batch).collect();
-            ReplyBody::Batches(pb::JournalBatches { batches, more, copied })
-        }
-        ExtendedReply::UnknownJournal => ReplyBody::UnknownJournal(true),
-        ExtendedReply::Changes(x) => ReplyBody::Changes(changes_codec::page(&x)),
-    };
-    (REPLY, Bytes::new(), pb::ExtendedAnswer { what: Some(body), padding }.encode_to_vec().into())
+fn reply(body: ReplyBody, is_padded: bool) -> Encoded {
+    let message = pb::ExtendedAnswer { what: Some(body), padding: padding(is_padded) };
+    (REPLY, Bytes::new(), message.encode_to_vec().into())
 }
 
-pub(crate) fn decode_reply(
-    kind: u16,
-    header: &[u8],
-    body: Bytes,
-) -> Result<ExtendedReply, Malformed> {
-    if kind != REPLY {
-        return codec::decode_reply(kind, header, body).map(ExtendedReply::Basic);
-    }
+pub(super) fn digests(digests: &[(u64, u64)]) -> Encoded {
+    let (hashes, digests) = digests.iter().copied().unzip();
+    reply(ReplyBody::Digests(pb::Digests { hashes, digests }), false)
+}
+
+pub(super) fn batches(batches: &[Batch], more: bool, copied: u64) -> Encoded {
+    let batches = batches.iter().cloned().map(batch).collect();
+    reply(ReplyBody::Batches(pb::JournalBatches { batches, more, copied }), false)
+}
+
+pub(super) fn unknown_journal() -> Encoded {
+    reply(ReplyBody::UnknownJournal(true), false)
+}
+
+pub(super) fn changes(page: &ChangePage) -> Encoded {
+    reply(ReplyBody::Changes(changes_codec::page(page)), false)
+}
+
+pub(super) fn latency(sync: Duration, is_padded: bool) -> Encoded {
+    reply(ReplyBody::LatencyMicros(u64::try_from(sync.as_micros()).unwrap_or(u64::MAX)), is_padded)
+}
+
+pub(super) fn decode_reply(body: Bytes) -> Result<Reply, Malformed> {
     let answer = pb::ExtendedAnswer::decode(body).map_err(|_| Malformed)?;
     Ok(match answer.what.ok_or(Malformed)? {
         ReplyBody::Digests(x) => {
             if x.hashes.len() != x.digests.len() || !x.hashes.is_sorted_by(|a, b| a < b) {
                 return Err(Malformed);
             }
-            ExtendedReply::Digests(x.hashes.into_iter().zip(x.digests).collect())
+            Reply::Digests(x.hashes.into_iter().zip(x.digests).collect())
         }
-        ReplyBody::LatencyMicros(micros) if answer.padding.is_empty() => {
-            ExtendedReply::Latency(Duration::from_micros(micros))
-        }
-        ReplyBody::LatencyMicros(micros) => {
-            ExtendedReply::PaddedLatency(Duration::from_micros(micros))
-        }
+        ReplyBody::LatencyMicros(micros) => Reply::Latency {
+            sync: Duration::from_micros(micros),
+            is_padded: !answer.padding.is_empty(),
+        },
         ReplyBody::Batches(x) => {
             let batches = x.batches.into_iter().map(from_batch).collect::<Result<_, _>>()?;
-            ExtendedReply::Batches { batches, more: x.more, copied: x.copied }
+            Reply::Batches { batches, more: x.more, copied: x.copied }
         }
-        ReplyBody::UnknownJournal(_) => ExtendedReply::UnknownJournal,
-        ReplyBody::Changes(x) => {
-            ExtendedReply::Changes(changes_codec::from_page(&x).ok_or(Malformed)?)
-        }
+        ReplyBody::UnknownJournal(_) => Reply::UnknownJournal,
+        ReplyBody::Changes(x) => Reply::Changes(changes_codec::from_page(&x).ok_or(Malformed)?),
     })
 }
 
