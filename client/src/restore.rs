@@ -280,4 +280,12 @@ impl Connector {
     pub async fn require_not_restoring(&self) -> Result<(), Error> {
         restore_mark::require_unset(&self.volume, &*self.open_reader().await?).await
     }
+
+    /// What `snapshot` has recorded about the last restore before it.
+    ///
+    /// # Errors
+    /// If the cluster is unreachable.
+    pub async fn restore_record(&self, snapshot: &Snapshot) -> Result<Option<Record>, Error> {
+        restore_mark::read_record(&*self.open_snapshot_disk(snapshot).await?).await
+    }
 }

@@ -1,7 +1,6 @@
 //! The mark of an unfinished restore, and the record of a volume's last restore. A file system has
 //! the mark in its superblock. A raw volume has only the record.
 
-use crate::Connector;
 use blockstore::{Durability, PAGE, VirtualDisk};
 use fs::{
     RestoreEvidence,
@@ -12,7 +11,6 @@ use crate::{
     error::{Context as _, Error},
     volume_ref::VolumeRef,
 };
-use blockstore::snapshot::Snapshot;
 
 /// The parts around the label in the name of a restore's snapshot.
 pub(crate) const PREFIX: &str = "restore-";
@@ -84,14 +82,4 @@ pub(crate) async fn require_unreserved(disk: &dyn VirtualDisk, name: &str) -> Re
 pub(crate) fn refusal() -> Error {
     let remedy = "wait for `plumeria backup restore`, or repeat it if it was interrupted";
     Error::Refused(format!("the volume is being restored: {remedy}"))
-}
-
-impl Connector {
-    /// What `snapshot` has recorded about the last restore before it.
-    ///
-    /// # Errors
-    /// If the cluster is unreachable.
-    pub async fn restore_record(&self, snapshot: &Snapshot) -> Result<Option<Record>, Error> {
-        read_record(&*self.open_snapshot_disk(snapshot).await?).await
-    }
 }

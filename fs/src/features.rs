@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use blockstore::{Durability, PAGE, VirtualDisk};
 use bytes::Bytes;
-use lockservice::{Locks, Mode, Span};
+use lockservice::{Mode, Span};
 use tokio::sync::{Mutex, oneshot};
 
 use crate::{
@@ -98,9 +98,9 @@ impl VolumeFeatures {
             // An errno cannot carry the reason and the remedy.
             Err(Error::Refused(reason)) => {
                 tracing::warn!(%feature, %reason, "cannot enable a volume feature");
-                Err(Error::NotSupported.into())
+                Err(Error::NotSupported)
             }
-            Err(error) => Err(error.into()),
+            Err(error) => Err(error),
         }
     }
 

@@ -138,11 +138,7 @@ pub async fn write_file(
     caller: Caller,
 ) -> Result<InodeNo, Error> {
     let (parent, name) = view(fs).place(&escaped_path(path)).await?.into_name();
-    let ino = match View::unchecked(fs, caller)
-        .create(&parent, &name, 0o644)
-        .await
-        .map_err(Error::from)
-    {
+    let ino = match View::unchecked(fs, caller).create(&parent, &name, 0o644).await {
         Err(Error::Exists) => {
             let existing = parent.child(&name).await?.ok_or(Error::NotFound)?;
             fs.open(existing.ino(), true).await.map(|()| existing.ino())?
@@ -179,7 +175,7 @@ pub async fn list(fs: &Fs, path: &str) -> Result<Vec<DirEntry>, Error> {
 pub async fn rename(fs: &Fs, from: &str, to: &str) -> Result<(), Error> {
     let from = view(fs).place(&escaped_path(from)).await?;
     let to = view(fs).place(&escaped_path(to)).await?;
-    Ok(view(fs).rename(from, to).await?)
+    view(fs).rename(from, to).await
 }
 
 /// Removes `path` recursively.

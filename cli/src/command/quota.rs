@@ -150,7 +150,7 @@ async fn with_fs<T>(
 
 async fn open(fs: &Fs, target: &Target) -> Result<Handle, fs::Error> {
     let view = View::unchecked(fs, Caller::default());
-    Ok(view.find(&escaped_path(&target.inside), Links::Never).await?)
+    view.find(&escaped_path(&target.inside), Links::Never).await
 }
 
 /// The inode of `target` and the quota that it is charged to.

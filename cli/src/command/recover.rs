@@ -46,8 +46,8 @@ pub(crate) async fn run(
             return accept_rollback(world, target, timeout, output).await;
         }
     };
-    let mut options = Options::default();
-    options.has_survivor = matches!(command, Recover::FromSurvivor(_));
+    let mut options =
+        Options { has_survivor: matches!(command, Recover::FromSurvivor(_)), ..Options::default() };
     options.without.extend(&flags.without);
     options.accept_data_loss = flags.accept_data_loss;
     options.dry_run = flags.dry_run;

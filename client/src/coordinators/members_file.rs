@@ -75,24 +75,6 @@ pub(crate) async fn store(
     world.blocking(replace).await
 }
 
-#[cfg(test)]
-#[expect(clippy::disallowed_methods, reason = "the test inspects a real file")]
-mod tests {
-    use world::World;
-
-    #[tokio::test]
-    async fn only_a_list_of_coordinators_is_replaced() {
-        let (world, dir) = (World::real(), tempfile::tempdir().unwrap());
-        let file = dir.path().join("members");
-        for cluster in [1, 2] {
-            super::store(&world, file.clone(), cluster, Vec::new()).await.unwrap();
-        }
-        std::fs::write(&file, "precious").unwrap();
-        super::store(&world, file.clone(), 1, Vec::new()).await.unwrap_err();
-        assert_eq!(std::fs::read(&file).unwrap(), b"precious");
-    }
-}
-
 /// Gives those of the stored coordinators that are in `moved` their new addresses. Returns whether
 /// that changed any.
 pub async fn move_stored_coordinators(
@@ -109,4 +91,22 @@ pub async fn move_stored_coordinators(
         return Ok(false);
     }
     store(world, file, client.cluster, new).await.map(|()| true)
+}
+
+#[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "the test inspects a real file")]
+mod tests {
+    use world::World;
+
+    #[tokio::test]
+    async fn only_a_list_of_coordinators_is_replaced() {
+        let (world, dir) = (World::real(), tempfile::tempdir().unwrap());
+        let file = dir.path().join("members");
+        for cluster in [1, 2] {
+            super::store(&world, file.clone(), cluster, Vec::new()).await.unwrap();
+        }
+        std::fs::write(&file, "precious").unwrap();
+        super::store(&world, file.clone(), 1, Vec::new()).await.unwrap_err();
+        assert_eq!(std::fs::read(&file).unwrap(), b"precious");
+    }
 }

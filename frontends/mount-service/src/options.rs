@@ -80,11 +80,13 @@ pub struct MountOptions {
 
 impl Default for MountOptions {
     fn default() -> Self {
-        let mut extra = ExtraOptions::default();
-        extra.fuseblk = true;
-        extra.idmap = true;
-        extra.no_atime = true;
-        extra.log_slower_than = Some(SLOW_OPERATION);
+        let extra = ExtraOptions {
+            fuseblk: true,
+            idmap: true,
+            no_atime: true,
+            log_slower_than: Some(SLOW_OPERATION),
+            ..ExtraOptions::default()
+        };
         Self {
             read_only: false,
             synchronous: false,

@@ -37,11 +37,12 @@ pub(super) fn convert(world: &World, status: &mount::Status) -> MountState {
     state.lost_files_total = status.losses.total_files;
     let now = world.clock.wall().seconds;
     for lost in status.losses.files.iter().rev().take(MAX_LOST_FILES) {
-        let mut file = LostFile::default();
-        file.path = client_report::shorten(lost.path.clone());
-        file.loss = lost.kind.to_string();
-        file.seconds_ago = now.saturating_sub(lost.at.seconds).try_into().unwrap_or(0);
-        file.is_open = lost.is_open;
+        let file = LostFile {
+            path: client_report::shorten(lost.path.clone()),
+            loss: lost.kind.to_string(),
+            seconds_ago: now.saturating_sub(lost.at.seconds).try_into().unwrap_or(0),
+            is_open: lost.is_open,
+        };
         state.lost_files.push(file);
     }
     state

@@ -12,6 +12,7 @@ pub(crate) fn ino_out(ino: fs::InodeNo) -> Ino {
     Ino(ino.0)
 }
 
+#[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
 pub(crate) fn error_out(error: fs::Error) -> Errno {
     let number = error.errno();
     // The cause of `Closed`, an unmount or an earlier loss, is in the log already.

@@ -387,7 +387,8 @@ impl Mount {
         &self,
         deadline: Time,
     ) -> Result<Suspension<'_>, InvalidationTimeout> {
-        let (mounted, notifier) = (&self.mounted, &self.invalidator.notifier);
+        let mounted = &self.mounted;
+        let notifier = &self.invalidator.notifier;
         let kernel = Expiry { world: &mounted.world, notifier, names: &mounted.replies.names };
         mounted.replies.lifetimes.suspend(&kernel, &mounted.lookups, deadline).await
     }

@@ -30,9 +30,6 @@ use crate::{
 /// The result of a call of the file system.
 pub(crate) type FsResult<T> = std::result::Result<T, fs::Error>;
 
-/// The result of a call that a quota may refuse.
-pub(crate) type FileResult<T> = std::result::Result<T, fs::Error>;
-
 /// How often a call that waits for the next session checks whether it should give up.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -105,7 +102,7 @@ impl Sessions {
         &self,
         inodes: &[Ino],
         call: impl Fn(Arc<Fs>) -> F + Send + Sync,
-    ) -> FileResult<T>
+    ) -> FsResult<T>
     where
         F: Future<Output = std::result::Result<T, fs::Error>> + Send,
         T: Send,
@@ -118,7 +115,7 @@ impl Sessions {
         &self,
         inodes: &[Ino],
         call: impl Fn(Arc<Fs>) -> F + Send + Sync,
-    ) -> FileResult<(Arc<Fs>, T)>
+    ) -> FsResult<(Arc<Fs>, T)>
     where
         F: Future<Output = std::result::Result<T, fs::Error>> + Send,
         T: Send,
@@ -198,7 +195,7 @@ impl Sessions {
     }
 
     /// Fails an `fsync` of a file whose changes an earlier session has lost, once.
-    pub(crate) fn finish_fsync(&self, ino: Ino, synced: FileResult<()>) -> Result<()> {
+    pub(crate) fn finish_fsync(&self, ino: Ino, synced: FsResult<()>) -> Result<()> {
         let has_lost = self.take_unreported(ino);
         synced.map_err(error_out)?;
         if has_lost { Err(Errno::IO) } else { Ok(()) }

@@ -99,8 +99,6 @@ impl KernelMonitor for State {
     }
 
     fn state(&self) -> MountState {
-        let mut state = MountState::default();
-        state.condition = self.condition();
-        state
+        MountState { condition: self.condition(), ..MountState::default() }
     }
 }

@@ -41,7 +41,7 @@ impl View<'_> {
             }
         }
         let found = found.ok_or(Error::NotFound)?;
-        if found.is_directory() { Ok(found) } else { Err(Error::NotDirectory.into()) }
+        if found.is_directory() { Ok(found) } else { Err(Error::NotDirectory) }
     }
 
     /// As [`Self::make_directory`], for each component of `path`.

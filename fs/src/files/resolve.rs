@@ -124,13 +124,13 @@ impl View<'_> {
                     pending.extend(names_of(&target).rev());
                 }
                 Some(found) if !found.is_directory() && (!is_last || path.names_directory) => {
-                    return Err(Error::NotDirectory.into());
+                    return Err(Error::NotDirectory);
                 }
                 found if is_last => {
                     return Ok(Target::Place(Box::new(Place { parent: directory, name, found })));
                 }
                 Some(next) => ancestors.push(std::mem::replace(&mut directory, next)),
-                None => return Err(Error::NotFound.into()),
+                None => return Err(Error::NotFound),
             }
         }
         Ok(Target::Directory(directory))
@@ -152,6 +152,6 @@ impl View<'_> {
     /// # Errors
     /// As [`Self::resolve`]; [`Error::Invalid`] if the path ends in no name.
     pub async fn place(self, path: &FilePath) -> Result<Place, Error> {
-        Ok(self.resolve(path, Links::Never).await?.into_place().ok_or(Error::Invalid)?)
+        self.resolve(path, Links::Never).await?.into_place().ok_or(Error::Invalid)
     }
 }

@@ -55,7 +55,7 @@ impl View<'_> {
         let mut levels = Vec::from_iter(top);
         while let Some(mut level) = levels.pop() {
             if options.is_stopping.is_some_and(|flag| flag.load(Ordering::Relaxed)) {
-                return Err(Error::Closed.into());
+                return Err(Error::Closed);
             }
             let Some(name) = level.next_name().await? else {
                 let above = levels.last().map_or(parent, |above| &above.directory);
@@ -101,13 +101,13 @@ impl View<'_> {
         let is_directory = entry.is_directory();
         let mut result = self.remove_entry(parent, name, entry, is_directory).await;
         if options.clears_flags
-            && result == Err(Error::NotPermitted.into())
+            && result == Err(Error::NotPermitted)
             && let Some(entry) = parent.child(name).await?
         {
             self.fs.set_flags(parent.ino(), InodeFlags::default()).await?;
             self.fs.set_flags(entry.ino(), InodeFlags::default()).await?;
             result = self.remove_entry(parent, name, entry, is_directory).await;
         }
-        if result == Err(Error::NotFound.into()) { Ok(()) } else { result }
+        if result == Err(Error::NotFound) { Ok(()) } else { result }
     }
 }

@@ -36,7 +36,7 @@ impl<'a> View<'a> {
     /// Unless the user may search the directory.
     pub async fn child(self, directory: &Handle, name: &[u8]) -> Result<Option<Handle>, Error> {
         directory.require(self.user, SEARCH).await?;
-        Ok(directory.child(name).await?)
+        directory.child(name).await
     }
 
     /// The entries of `directory`, without `.` and `..`.
@@ -45,9 +45,9 @@ impl<'a> View<'a> {
     /// Unless it is a directory that the user may read.
     pub async fn list(self, directory: &Handle) -> Result<Vec<DirEntry>, Error> {
         if !directory.is_directory() {
-            return Err(Error::NotDirectory.into());
+            return Err(Error::NotDirectory);
         }
         directory.require(self.user, READ).await?;
-        Ok(directory.entries(false).await?)
+        directory.entries(false).await
     }
 }

@@ -45,7 +45,7 @@ impl View<'_> {
         let (user, own) = (self.user, file.current_attributes().await?);
         let is_supported = is_supported_xattr(name);
         if !is_supported && (value.is_some() || file.xattr(name).await?.is_none()) {
-            return Err(Error::NotSupported.into());
+            return Err(Error::NotSupported);
         }
         let is_for_owner = name == ACCESS_ACL || !is_supported;
         if name.starts_with(USER) {
@@ -60,6 +60,6 @@ impl View<'_> {
             }
             None => self.fs.removexattr(own.ino, name).await,
         };
-        Ok(changed?)
+        changed
     }
 }

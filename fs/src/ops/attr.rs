@@ -25,11 +25,11 @@ impl Fs {
     #[world::compile_once]
     pub async fn setattr(&self, ino: InodeNo, set: SetAttributes) -> Result<Entry, Error> {
         if set.size.is_some_and(|size| size > MAX_SIZE) {
-            return Err(Error::TooLarge.into());
+            return Err(Error::TooLarge);
         }
         let is_invalid = |time| matches!(time, Some(SetTime::At(at)) if at.nanos >= 1_000_000_000);
         if is_invalid(set.atime) || is_invalid(set.mtime) {
-            return Err(Error::Invalid.into());
+            return Err(Error::Invalid);
         }
         // A size change must pass open gates: the kernel writes back no mapped page while it waits
         // for one, and a revocation may be waiting for such a page.

@@ -12,7 +12,6 @@ use crate::{
     types::{Attributes, Caller, EntryChange, Kind, Node},
 };
 
-#[expect(clippy::missing_errors_doc, reason = "each fails as the method of `Fs`")]
 impl Fs {
     /// Changes `name` in `parent` if `parent` is `top` or below it, and `accepts` returns `true` for
     /// what the name refers to. The checks and the change are one atomic step for all mounts. Returns

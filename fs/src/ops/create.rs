@@ -25,7 +25,6 @@ use crate::{
 /// The longest target of a symbolic link.
 pub(super) const MAX_TARGET: usize = 4095;
 
-#[expect(clippy::missing_errors_doc, reason = "each fails as the method of `Fs`")]
 impl Fs {
     /// Creates an inode of any kind under a new name. Does not open it.
     ///
@@ -40,10 +39,10 @@ impl Fs {
     ) -> Result<Entry, Error> {
         check_name(name)?;
         if node.kind == Kind::Symlink && node.target.is_empty() {
-            return Err(Error::NotFound.into());
+            return Err(Error::NotFound);
         }
         if node.target.len() > MAX_TARGET {
-            return Err(Error::NameTooLong.into());
+            return Err(Error::NameTooLong);
         }
         self.features
             .run_with_feature(Features::LARGE_XATTRS, |tx| {

@@ -25,7 +25,6 @@ use crate::{
 /// The group's execute permission in a mode.
 const GROUP_EXECUTE: u32 = 0o010;
 
-#[expect(clippy::missing_errors_doc, reason = "each fails as the method of `Fs`")]
 impl Fs {
     /// As [`Fs::allocate`], for a caller who belongs to `groups`. Every mode removes the file
     /// capabilities, and also the setuid and setgid bits unless the caller has `CAP_FSETID`.
@@ -43,7 +42,7 @@ impl Fs {
         groups: &[u32],
     ) -> Result<bool, Error> {
         if length == 0 {
-            return Err(Error::Invalid.into());
+            return Err(Error::Invalid);
         }
         let end = offset.checked_add(length).filter(|end| *end <= MAX_SIZE);
         let end = end.ok_or(Error::TooLarge)?;

@@ -28,7 +28,6 @@ use crate::{
 /// A day in seconds.
 const SECONDS_PER_DAY: i64 = 24 * 3600;
 
-#[expect(clippy::missing_errors_doc, reason = "each fails as the method of `Fs`")]
 impl Fs {
     /// Writes all of `data` at `offset`. The cache keeps exactly 1 MiB without a copy, so that should not be a
     /// slice of a larger buffer.

@@ -70,7 +70,6 @@ impl Fs {
                 tx.entry(ino, self.ctx.valid_until())
             })
             .await
-            .map_err(Into::into)
     }
 
     /// Checks that the flags allow opening `ino` for writing, with `append` only at the end.

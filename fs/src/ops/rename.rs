@@ -21,7 +21,6 @@ struct EntryName<'a> {
     name: &'a [u8],
 }
 
-#[expect(clippy::missing_errors_doc, reason = "each fails as the method of `Fs`")]
 impl Fs {
     /// As [`Fs::rename`]. Returns the inodes that the old and the new name had, or `None` if both
     /// had the same inode and nothing changed.
@@ -62,7 +61,7 @@ impl Fs {
         check_name(name)?;
         check_name(new_name)?;
         if mode == RenameMode::Exchange {
-            return Err(Error::Invalid.into());
+            return Err(Error::Invalid);
         }
         let from = EntryName { dir: parent, name };
         let to = EntryName { dir: new_parent, name: new_name };

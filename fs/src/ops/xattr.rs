@@ -181,7 +181,6 @@ impl Fs {
                 tx.put_xattr(ino, name, is_stored.then_some(value))
             })
             .await
-            .map_err(Into::into)
     }
 
     /// Removes extended attribute `name`.

@@ -256,7 +256,7 @@ impl SegmentAllocator {
                 let mut tx = Tx::new(&self.ctx, &mut state, Access::Plan);
                 match tx.bitmap(at, lock) {
                     Ok(bitmap) => return Ok(bitmap.clone()),
-                    Err(Stop::Fail(error)) => return Err(error.into()),
+                    Err(Stop::Fail(error)) => return Err(error),
                     Err(Stop::Need(Need::Lock(..))) => break,
                     Err(Stop::Need(_)) => {}
                 }
@@ -272,7 +272,7 @@ impl SegmentAllocator {
                 let mut tx = Tx::new(&self.ctx, &mut state, Access::Plan);
                 match tx.bitmap(at, lock) {
                     Ok(bitmap) => return Ok(bitmap.clone()),
-                    Err(Stop::Fail(error)) => return Err(error.into()),
+                    Err(Stop::Fail(error)) => return Err(error),
                     Err(Stop::Need(_)) => {}
                 }
             }

@@ -43,7 +43,7 @@ impl Driver {
         &self,
         mut op: impl FnMut(&mut Tx<'_>) -> Result<T, Stop> + Send,
     ) -> Result<T, Error> {
-        Ok(self.drive(Access::Operation, false, &mut op).await?)
+        self.drive(Access::Operation, false, &mut op).await
     }
 
     /// As [`Self::run`], for reads and writes of files, which pass gates that are still open.
@@ -51,7 +51,7 @@ impl Driver {
         &self,
         mut op: impl FnMut(&mut Tx<'_>) -> Result<T, Stop> + Send,
     ) -> Result<T, Error> {
-        Ok(self.drive(Access::Io, false, &mut op).await?)
+        self.drive(Access::Io, false, &mut op).await
     }
 
     /// As [`Self::run`], for a transaction of any kind.
@@ -60,7 +60,7 @@ impl Driver {
         access: Access,
         mut op: impl FnMut(&mut Tx<'_>) -> Result<T, Stop> + Send,
     ) -> Result<T, Error> {
-        Ok(self.drive(access, false, &mut op).await?)
+        self.drive(access, false, &mut op).await
     }
 
     /// As [`Self::run_as`], for an operation that changes nothing and may therefore use loans. The
@@ -70,7 +70,7 @@ impl Driver {
         access: Access,
         mut op: impl FnMut(&mut Tx<'_>) -> Result<T, Stop> + Send,
     ) -> Result<T, Error> {
-        Ok(self.drive(access, self.loan_policy.uses_loans(), &mut op).await?)
+        self.drive(access, self.loan_policy.uses_loans(), &mut op).await
     }
 
     async fn drive<T: Send>(
@@ -123,7 +123,7 @@ impl Driver {
         let state = &mut *guard;
         state.status.check()?;
         if state.status.is_closing() && matches!(access, Access::Operation | Access::Io) {
-            return Err(Error::Closed.into());
+            return Err(Error::Closed);
         }
         // Waiting writers go first when there is room again.
         self.ctx.admit_writers(state);

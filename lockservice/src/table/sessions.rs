@@ -236,11 +236,11 @@ impl Table {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::protocol::proto;
     use crate::protocol::{
         message::{Command, Kind},
         session_codec::encode_nonce,
     };
-    use crate::table::sessions::tests::proto;
 
     #[test]
     fn version_4_does_not_recover_a_restricted_session() {

@@ -64,7 +64,8 @@ impl Disk {
     /// # Errors
     /// If the subdirectories cannot be created.
     pub fn open(backing: &Path) -> io::Result<Self> {
-        let (live, trash) = (backing.join(crate::LIVE), backing.join("graves"));
+        let live = backing.join(crate::LIVE);
+        let trash = backing.join("graves");
         for dir in [&live, &trash] {
             fs::create_dir_all(dir)?;
         }

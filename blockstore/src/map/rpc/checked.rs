@@ -2,10 +2,7 @@
 
 use crate::{
     ids::{Incarnation, ServerId},
-    map::{
-        api::MapService,
-        codec::{self, Malformed, identity},
-    },
+    map::codec::{self, Malformed, identity},
     pb::{self, checked_answer::Answer as ReplyBody, checked_ask::Call as CallBody},
     protocol::{
         identity::Claim,

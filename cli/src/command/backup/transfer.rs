@@ -45,11 +45,12 @@ pub(super) async fn create(
     if is_inside(&client, &request.repository.key_file) {
         tracing::warn!("the key file is inside the volume: nothing can be restored without a copy");
     }
-    let mut options = backup_service::create::Options::default();
-    options.snapshot = request.snapshot.clone();
-    options.is_full = request.full;
-    options.max_age = request.max_age;
-    options.wait = request.wait.wait;
+    let options = backup_service::create::Options {
+        snapshot: request.snapshot.clone(),
+        is_full: request.full,
+        max_age: request.max_age,
+        wait: request.wait.wait,
+    };
     let repository = match open(world, &request.repository, timeout).await {
         Ok(repository) => repository,
         Err(failure) => {

@@ -86,8 +86,7 @@ async fn run_each_command() {
         session.close().await;
         end_command("create");
     }
-    let mut state = TargetState::default();
-    state.base = Some(backups[0].clone());
+    let state = TargetState { base: Some(backups[0].clone()), ..TargetState::default() };
     repository.restore(&backups[1], state, volume, &meter).await.unwrap();
     end_command("restore");
     assert!(repository.verify(None, false, &meter).await.unwrap().is_intact());

@@ -67,10 +67,11 @@ pub(super) fn of_volumes(catalog: &Catalog, sizes: &VolumeSizes, now: i64) -> Us
         usage.name.clone_from(&volume.name);
         usage
     };
-    let mut usage = Usage::default();
-    usage.volumes = VolumeRef::all(catalog).into_iter().map(describe).collect();
-    usage.age_seconds = sizes.age().as_secs();
-    usage
+    Usage {
+        volumes: VolumeRef::all(catalog).into_iter().map(describe).collect(),
+        age_seconds: sizes.age().as_secs(),
+        ..Usage::default()
+    }
 }
 
 /// Adds the quotas of all file systems in `catalog`, as `coordinator` reads them.

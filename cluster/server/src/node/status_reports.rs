@@ -38,10 +38,12 @@ pub(super) struct StatusReports {
 impl StatusReports {
     /// Starts to report. TLS must be enabled.
     pub(super) fn start(world: &World, client: &Client, node: &NodeSettings) -> Self {
-        let mut report = MachineReport::default();
-        report.machine = node.node;
-        report.process = u128::from(world.rng().next_u64());
-        report.servers = node.block_servers().map(|(id, _)| ServerId(id.0)).collect();
+        let report = MachineReport {
+            machine: node.node,
+            process: u128::from(world.rng().next_u64()),
+            servers: node.block_servers().map(|(id, _)| ServerId(id.0)).collect(),
+            ..MachineReport::default()
+        };
         let (report, reports) = watch::channel(report);
         let (answers, status) = watch::channel(None);
         let (context, seeds, listen) = (world.clone(), client.clone(), node.listen);

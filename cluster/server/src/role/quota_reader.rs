@@ -71,8 +71,7 @@ fn describe(volume: &VolumeRef, quota: Quota, path: Option<Vec<u8>>) -> QuotaUsa
         || format!("(inode {})", quota.root.0),
         |it| fs::path::display(&fs::path::escape(&it)),
     );
-    let mut usage = QuotaUsage::default();
-    usage.directory = volume.path_prefix() + &path;
+    let mut usage = QuotaUsage { directory: volume.path_prefix() + &path, ..QuotaUsage::default() };
     (usage.used_bytes, usage.max_bytes) = (quota.used_bytes, quota.limits.bytes);
     (usage.used_inodes, usage.max_inodes) = (quota.used_inodes, quota.limits.inodes);
     usage

@@ -66,7 +66,8 @@ impl<S: Site> Run<'_, S> {
         meter: &Meter,
         stop: impl Future<Output = ()>,
     ) -> Outcome<(Created, Option<LastBackup>)> {
-        let (connector, backups) = (self.connector, session.earlier_backups());
+        let connector = self.connector;
+        let backups = session.earlier_backups();
         let (history, catalog) = (History::read(connector).await?, connector.catalog().await?);
         let snapshots = catalog.snapshots(connector.volume().handle);
         let find = |info: &_| source::find(snapshots, history, info);

@@ -123,7 +123,8 @@ pub(super) async fn survey(
     // A new file system has only the block with the mark.
     let empty_end = if restore.volume().size.is_some() { 0 } else { BLOCK };
     if state.differences.last().is_some_and(|last| last.end > empty_end) {
-        let (disk, stored) = (restore.disk(), std::mem::take(&mut state.differences));
+        let disk = restore.disk();
+        let stored = std::mem::take(&mut state.differences);
         let candidate = Candidate { disk, stored, is_converted: |_| false };
         state.differences =
             differences(repository, backup, candidate, meter).await.map_err(failure)?;

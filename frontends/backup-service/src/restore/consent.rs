@@ -16,7 +16,8 @@ pub(super) fn check(
     listing: &Listing,
 ) -> Outcome {
     let Request { backup, volume, overwrite, is_named, .. } = *request;
-    let (new, id) = (backup.summary.ancestry(), backup.id);
+    let new = backup.summary.ancestry();
+    let id = backup.id;
     let refuse = |message: String| Err(Failure::new(Kind::Failed, message));
     let replaced = held.filter(|held| !new.descends_from(held.ancestry.point));
     let mut conflict = None;

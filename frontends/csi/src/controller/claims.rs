@@ -290,7 +290,7 @@ fn view(fs: &Fs) -> View<'_> {
 
 /// The directory at the path `names`, or `None` if that is missing or no directory.
 async fn find_directory(fs: &Fs, names: &[String]) -> Result<Option<Directory>, Error> {
-    match view(fs).find(&FilePath::of(names), Links::Never).await.map_err(Error::from) {
+    match view(fs).find(&FilePath::of(names), Links::Never).await {
         Err(Error::NotFound | Error::NotDirectory) => Ok(None),
         found => Ok(Some(found?).filter(Directory::is_directory)),
     }

@@ -144,7 +144,7 @@ impl MountedFs {
             match fs.create_or_open(parent, name, mode, creator, flags.truncate).await {
                 // Another mount created the file first. The kernel must retry, to check that the
                 // caller may open it.
-                Err(fs::Error::Exists) => Err(fs::Error::Stale.into()),
+                Err(fs::Error::Exists) => Err(fs::Error::Stale),
                 made => made,
             }
         };

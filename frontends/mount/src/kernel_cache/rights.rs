@@ -30,7 +30,7 @@ use super::{
 use crate::{
     bug::Bug,
     convert::{ino_in, ino_out},
-    sessions::{FileResult, Sessions},
+    sessions::{FsResult, Sessions},
 };
 
 pub(crate) struct Rights {
@@ -61,7 +61,7 @@ enum Objection {
 
 impl Rights {
     /// Runs `operation`, which makes `change` for `process`, unless the current attributes forbid it.
-    pub(crate) async fn guard<T, F: Future<Output = FileResult<T>>>(
+    pub(crate) async fn guard<T, F: Future<Output = FsResult<T>>>(
         self: &Arc<Self>,
         process: Process,
         mut change: Change,

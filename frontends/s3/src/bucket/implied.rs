@@ -19,7 +19,8 @@ const LABEL: &[u8] = b"user.plumeria.s3.implied";
 impl Bucket {
     pub(super) async fn make_implied(&self, parent: &Arc<Node>, name: &str) -> Result<Arc<Node>> {
         let (top, caller) = (self.root.ino(), self.user.caller());
-        let (fs, entry) = (parent.fs(), (parent.ino(), name.as_bytes()));
+        let fs = parent.fs();
+        let entry = (parent.ino(), name.as_bytes());
         raced_unless(fs.make_labeled_directory(top, entry, caller, LABEL, label_of).await?)?;
         let made = parent.subdirectory(name).await?.ok_or(Error::Raced)?;
         // Another directory may have taken the name already.

@@ -39,7 +39,8 @@ impl Bucket {
         let directory = self.make_directories(key, &walk).await?;
         let (name, from) =
             (key.file_name().unwrap_or_default(), (parent.ino(), source.name.as_bytes()));
-        let (fs, to) = (directory.fs(), (directory.ino(), name.as_bytes()));
+        let fs = directory.fs();
+        let to = (directory.ino(), name.as_bytes());
         let rename = fs.move_if(self.root.ino(), to, from, |moved, now| {
             wanted.still_hold(&source.attributes, moved)
                 && conditions.allow_replacing(seen.as_ref(), now)

@@ -169,7 +169,8 @@ impl Bucket {
                 directory.change(&self.root, name, EntryChange::Link(file.ino()), accepts).await
             }
             Charge::WhenNamed => {
-                let (fs, entry) = (directory.fs(), (directory.ino(), name.as_bytes()));
+                let fs = directory.fs();
+                let entry = (directory.ino(), name.as_bytes());
                 let link = fs.link_on_credit_if(self.root.ino(), entry, file.ino(), accepts);
                 link.await.map_err(Error::from).and_then(raced_unless)
             }

@@ -103,8 +103,7 @@ pub fn margin_of_map(
         running.map(|it| model::server(Role::Coordinator, it.status.me.0, String::new(), true));
     let state =
         ClusterState { servers: blocks.chain(running).collect(), ..ClusterState::default() };
-    let mut conditions = Conditions::default();
-    conditions.machines = machines;
+    let conditions = Conditions { machines, ..Conditions::default() };
     of(map, coordinators.iter(), &state, &conditions)
 }
 

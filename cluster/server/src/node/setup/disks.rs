@@ -258,10 +258,11 @@ impl<'a> Disks<'a> {
 
     /// Those numbers of `node` that the cluster has removed.
     async fn removed_servers(&self, client: &Client, node: u64) -> Vec<ServerId> {
-        let mut report = MachineReport::default();
-        report.machine = node;
-        report.servers =
-            (0..MAX_DISKS).map(|disk| ServerId(nodes::block_id(node, disk).0)).collect();
+        let report = MachineReport {
+            machine: node,
+            servers: (0..MAX_DISKS).map(|disk| ServerId(nodes::block_id(node, disk).0)).collect(),
+            ..MachineReport::default()
+        };
         let Ok(map) = client.map(self.world) else { return Vec::new() };
         let status = map.report_machine(&report, self.world.clock.now() + self.timeout).await;
         status.map(|status| status.removed).unwrap_or_default()

@@ -92,8 +92,7 @@ impl Drill {
 
     async fn back_up(&mut self, name: &'static str) -> Outcome {
         let (site, repository) = (Admin(self.volume(name).await?), self.repository());
-        let mut options = Options::default();
-        options.is_full = self.rng.chance(5);
+        let options = Options { is_full: self.rng.chance(5), ..Options::default() };
         let run = Run {
             world: &self.world,
             connector: &site.0,

@@ -95,8 +95,7 @@ impl Schedule {
             observers: self.observers.clone(),
         };
         let servers = BTreeSet::from_iter(self.servers.servers());
-        let mut options = Options::default();
-        options.has_survivor = has_survivor;
+        let mut options = Options { has_survivor, ..Options::default() };
         options.without.extend(self.domains.keys().filter(|id| !servers.contains(id)));
         let terminal = Terminal { servers, planned: Mutex::default() };
         let map_config = self.servers.map_group.config().clone();
