@@ -129,7 +129,7 @@ impl Fake {
             })),
             starts: Mutex::new(0),
         });
-        fake.start(&[1, 2, 3], RestartState::Clean).await;
+        fake.start(&[1, 2, 3], RestartState::Nothing).await;
         fake
     }
 

@@ -78,7 +78,7 @@ fn start(server: u64, start: u128) -> Registration {
         directory: u128::from(server),
         start,
         address: Address::Unix(format!("/run/{server}").into()),
-        past: RestartState::Clean,
+        past: RestartState::Nothing,
         space: Space { total: 300, free: 200 },
     }
 }

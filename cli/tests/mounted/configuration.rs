@@ -80,13 +80,19 @@ fn relative_paths_count_from_the_file() {
     cluster.run(&["registry", "create", &cluster.text("client.conf"), "/kept"]);
     drop(server);
     assert_eq!(fs::read_dir(cluster.path("mnt")).unwrap().count(), 0);
-    assert!(!fs::read_to_string(cluster.path("coordinator.log")).unwrap().contains("working dir"));
 
-    // Release 0.1.0 would have created the directory here.
-    fs::rename(cluster.path("state"), cluster.path("mnt/state")).unwrap();
+    let misplaced = cluster.text("mnt/state");
+    fs::rename(cluster.path("state"), &misplaced).unwrap();
+    let mut command = Command::new(program());
+    command.args(["coordinator", "--config", &cluster.text("coordinator")]);
+    let refused = command.current_dir(cluster.path("mnt")).output().unwrap();
+    assert_eq!(refused.status.code(), Some(2), "{refused:?}");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains(&misplaced), "{refused:?}");
+    assert!(!cluster.path("state").exists());
+
+    fs::rename(misplaced, cluster.path("state")).unwrap();
     let _server = start_coordinator(&cluster, "coordinator", "mnt");
     cluster.run(&["registry", "get", &cluster.text("client.conf"), "/kept"]);
-    assert!(fs::read_to_string(cluster.path("coordinator.log")).unwrap().contains("working dir"));
 }
 
 #[test]

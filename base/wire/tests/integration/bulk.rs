@@ -243,7 +243,9 @@ async fn only_adjacent_releases_connect() {
     let far = bulk::Client::new(&fixture.world, me, fixture.address.clone());
     let refused = far.call(Message::default(), fixture.deadline()).await.unwrap_err();
     assert!(matches!(refused, Error::Refused { .. }), "{refused}");
-    assert!(refused.to_string().contains("upgrade the older one"), "{refused}");
+    for way in ["stop everything", "through 0.6.0"] {
+        assert!(refused.to_string().contains(way), "{refused}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -179,7 +179,9 @@ async fn only_adjacent_releases_connect() {
     let far = wire::channel(&fixture.world, me, fixture.serving.address());
     let refused = fixture.say(&far, "", fixture.deadline()).await.unwrap_err();
     assert!(matches!(refused, Error::Refused { .. }), "{refused}");
-    assert!(refused.to_string().contains("upgrade the older one"), "{refused}");
+    for way in ["stop everything", "through 0.6.0"] {
+        assert!(refused.to_string().contains(way), "{refused}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -315,7 +315,8 @@ async fn grpc_client_reaches_the_leader() {
         client.checked(claim, call, deadline()).await.unwrap().answer
     };
     for server in 1..=3 {
-        call(Call::Register(registration(server, 1, true))).await;
+        let new = Registration { past: RestartState::Nothing, ..registration(server, 1, true) };
+        assert_eq!(call(Call::Register(new)).await, Answer::Registered(Incarnation(1)));
     }
     let answer = call(Call::Heartbeat(heartbeat(1, 1, KnownVersions::default(), 0))).await;
     let Answer::Granted(granted) = answer else { panic!("{answer:?}") };

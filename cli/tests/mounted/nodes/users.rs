@@ -45,7 +45,7 @@ fn users_run_jobs_and_read_quotas_without_the_key() {
     assert!(as_user(&cluster, "as 1002 mr history mnt").contains("/home/words"));
     let job = |user, input| format!("as {user} mr run wordcount mnt/{input} mnt/home/denied");
     assert_fails(&cluster, &job(1001, "secret"), 1, "does not have read permission");
-    assert_fails(&cluster, &job(1002, "home/text"), 1, "not permitted");
+    assert_fails(&cluster, &job(1002, "home/text"), 1, "permission denied");
 
     let job = "as 1001 mr streaming -input mnt/home/text -output mnt/home/slow -mapper 'sleep 600' \
                -reducer NONE -D mapreduce.job.name=slow 2>/dev/null";

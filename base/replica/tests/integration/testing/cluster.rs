@@ -30,7 +30,10 @@ pub struct Sum {
 
 impl StateMachine for Sum {
     fn apply(&mut self, _: Index, command: &[u8]) -> Result<Bytes, replica::UnknownCommand> {
-        let number = *command.first_chunk().ok_or(replica::UnknownCommand)?;
+        if command == b"?" {
+            return Err(replica::UnknownCommand);
+        }
+        let number: [u8; 8] = command[..8].try_into().unwrap();
         self.sum += u64::from_le_bytes(number);
         self.count += 1;
         Ok(Bytes::copy_from_slice(&self.sum.to_le_bytes()))
