@@ -132,7 +132,7 @@ os.setxattr("mnt/acl", "system.posix_acl_access", acl)'
 job -input mnt/500 mnt/acl; sort mnt/in mnt/in | diff - mnt/home/out/part-00000
 # The worker checks the directories above the second file after they have been closed.
 mkdir mnt/dir; cp mnt/in mnt/dir/1; cp mnt/in mnt/dir/2
-refused 'not permitted' -input mnt/dir -mapper "$pause" &
+refused 'permission denied' -input mnt/dir -mapper "$pause" &
 await test -e sync/started; chmod 700 mnt/dir; touch sync/go; wait $!; rm sync/*
 # A hard link in the output does not let the job truncate another user's file.
 job -input mnt/in -mapper "$pause" &

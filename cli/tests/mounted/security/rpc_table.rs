@@ -94,11 +94,6 @@ fn map_rows(own: u64, foreign: u64) -> Vec<Row> {
         (Message::nested(3, empty()), Message::nested(3, Message::number(2, 0)));
     let [member, other] = BLOCK_SERVERS;
     vec![
-        (MAP, "Call register", server(2, member), "block"),
-        (MAP, "Call register foreign", server(2, other), NOBODY),
-        (MAP, "Call heartbeat", server(3, member), "block"),
-        (MAP, "Call heartbeat foreign", server(3, other), NOBODY),
-        (MAP, "Call news", server(4, member), "block"),
         (MAP, "Call confirm", server(5, member), "block"),
         (MAP, "Call notice", server(16, member), "block"),
         (MAP, "Call notice foreign", server(16, other), NOBODY),
@@ -119,7 +114,9 @@ fn map_rows(own: u64, foreign: u64) -> Vec<Row> {
         (MAP, "Call reserve", reserve(own), WRITERS),
         (MAP, "Call reserve foreign", reserve(foreign), NOBODY),
         (MAP, "Call checked register", checked(2, member), "block"),
+        (MAP, "Call checked foreign register", checked(2, other), NOBODY),
         (MAP, "Call checked heartbeat", checked(3, member), "block"),
+        (MAP, "Call checked foreign heartbeat", checked(3, other), NOBODY),
         (MAP, "Call checked news", checked(4, member), "block"),
         (MAP, "Call status", Message::nested(12, empty()), ANY_NODE),
         (MAP, "Call mark_formatted", Message::nested(13, empty()), WRITERS),
