@@ -23,11 +23,11 @@ use crate::{
     protocol::{election::Term, spec::encoding::encoded_version},
 };
 
-/// The journal version. Increase it when the entry format or the state machine's behaviour changes.
-const VERSION: u32 = 7;
-/// The version of a job whose spec is older than [`SHARING_SPEC`]. It has [`Rules::Version6`].
+/// The journal version. Increase it when the entry format, the state machine's behaviour or the spec
+/// version changes: an older worker then leaves the job to others, instead of failing to decode it.
+const VERSION: u32 = 8;
+/// The last version with [`Rules::Version6`].
 const UNSHARED_VERSION: u32 = 6;
-const SHARING_SPEC: u32 = 9;
 /// The version of the first release. It differs from version 6 only in the encoding of the spec.
 const MIN_VERSION: u32 = 5;
 const HEADER_BYTES: usize = 8;
@@ -56,8 +56,12 @@ pub(crate) struct Begin {
 
 impl Begin {
     pub(crate) fn new(job: u64, spec: Vec<u8>, splits: Vec<Split>, workers: Vec<String>) -> Self {
-        let version =
-            if encoded_version(&spec) < SHARING_SPEC { UNSHARED_VERSION } else { VERSION };
+        // A job keeps the journal version of its submitter's release.
+        let version = match encoded_version(&spec) {
+            0..9 => UNSHARED_VERSION,
+            9 => 7,
+            _ => VERSION,
+        };
         Self { version, job, spec, splits, workers, discovers: false }
     }
 
