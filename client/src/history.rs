@@ -50,7 +50,7 @@ impl History {
         self.last_loss == 0
     }
 
-    /// See [`Connector::snapshot_identity`].
+    /// A name of `snapshot` that no other snapshot of any history has.
     #[must_use]
     pub fn identify(self, snapshot: &Snapshot) -> String {
         // Coordinators that were restored from a copy can assign a snapshot's number again.

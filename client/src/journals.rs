@@ -76,11 +76,11 @@ impl Connector {
         Ok(journals)
     }
 
-    /// As [`Self::journals_on`], for a server that is to be removed. Expires the silent sessions
+    /// As `Self::journals_on`, for a server that is to be removed. Expires the silent sessions
     /// among them, which would not move their journals.
     ///
     /// # Errors
-    /// As [`Self::journals_on`].
+    /// As `Self::journals_on`.
     pub async fn evict_journals_from(&self, server: ServerId) -> Result<Vec<ActiveJournal>, Error> {
         let journals = self.journals_on(server).await?;
         let deadline = self.world.clock.now() + self.config.timeout;

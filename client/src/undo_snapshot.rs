@@ -23,7 +23,7 @@ pub(crate) fn listed(snapshot: &Snapshot) -> ListedSnapshot {
 }
 
 impl Connector {
-    /// See [`fs::take_undo_snapshot`].
+    /// See [`fs::Fs::take_undo_snapshot`].
     pub(crate) async fn request_undo_snapshot(&self) -> UndoReply {
         let turn = Arc::clone(&self.undo_turn).try_lock_owned().ok();
         let Some(mut turn) = turn.filter(|turn| **turn <= self.world.clock.now()) else {

@@ -78,7 +78,7 @@ impl User {
         self.uid == 0 || self.is_granted(owner, group, mode, acl, wants)
     }
 
-    /// As [`Self::may`], without the privilege of root.
+    /// As `Self::may`, without the privilege of root.
     pub fn is_granted(&self, owner: u32, group: u32, mode: u32, acl: &[u8], wants: u32) -> bool {
         let allows = |bits: u32| bits & wants == wants;
         if self.uid == owner {

@@ -1,7 +1,7 @@
 //! What a copy of a volume's blocks needs to become a file system in another cluster. See
 //! `docs/internals/snapshots.md#a-restore`.
 //!
-//! While the blocks are written, the superblock has the feature bit [`Features::RESTORING`]. No
+//! While the blocks are written, the superblock has the feature bit `Features::RESTORING`. No
 //! release supports that bit, so none mounts, checks or formats the volume.
 
 use blockstore::{CHUNK, Durability, Offset, PAGE, VirtualDisk};

@@ -47,7 +47,7 @@ pub enum JournalOp {
         /// The server of the other replica.
         by: ServerId,
     },
-    /// Reads batches for a recovery. Refused with [`Refusal::NotReady`] until the server has fenced
+    /// Reads batches for a recovery. Refused with [`super::message::Refusal::NotReady`] until the server has fenced
     /// the session, so the replica accepts no batch afterwards. Reply: `Batches`.
     Seal {
         /// The first position.

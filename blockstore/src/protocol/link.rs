@@ -126,11 +126,11 @@ pub enum LinkError {
 /// A request of a block server that returns a lease, chains or an incarnation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Call {
-    /// See [`MapLink::register`].
+    /// Starts a new incarnation of the server.
     Register(Registration),
-    /// See [`MapLink::heartbeat`].
+    /// Renews the lease.
     Heartbeat(Heartbeat),
-    /// See [`MapLink::news`].
+    /// Waits for chains or fences that are newer than these versions.
     News(ServerId, Incarnation, KnownVersions),
 }
 

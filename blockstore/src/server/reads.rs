@@ -108,7 +108,7 @@ impl Reads {
         Ok(Reply::Applied { chain, order: machine.applied() })
     }
 
-    /// See [`crate::protocol::service::Service::volume_name`].
+    /// See [`crate::protocol::service::LocalService::volume_name`].
     pub(super) fn volume_name(&self, volume: Volume) -> Result<String, Refusal> {
         let catalog = self.stamps.catalog();
         let missing = || catalog.view(volume).err().unwrap_or(NoView::Gone).refusal(volume);

@@ -7,9 +7,7 @@ use std::{
     time::Duration,
 };
 
-use crate::calls::call;
 use crate::suite;
-use blockstore::protocol::link::{Answer, Call};
 use blockstore::{
     BLOCK, CHUNK, Durability, Error, Fence, Offset, PAGE, VirtualDisk,
     client::{Client, ClientConfig},
@@ -311,13 +309,8 @@ async fn pruned_fence_still_refuses_writes() {
     let known = KnownVersions { map: u64::MAX, fences: 0 };
     loop {
         let (server, start) = (ServerId(1), cluster.servers[&1].1.incarnation());
-        let answer = call(
-            &MapClient::new(&cluster.world, vec![(1, cluster.coordinator.clone())]),
-            Call::News(server, start, known),
-            deadline,
-        )
-        .await;
-        let Answer::News(Some(update)) = answer else { panic!("{answer:?}") };
+        let update =
+            cluster.coordinator.news(server, start, known, deadline).await.unwrap().unwrap();
         if update.fenced.is_empty() {
             assert!(update.bygone.unwrap().covers(Fence(1)));
             break;

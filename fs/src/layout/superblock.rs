@@ -66,7 +66,7 @@ impl Superblock {
     }
 
     /// Decodes `page`; `None` if the volume is not formatted. For an unknown format, only the
-    /// `format` field is filled in: see [`Self::is_known_format`].
+    /// `format` field is filled in: see `Self::is_known_format`.
     ///
     /// # Errors
     /// If the page is not a valid superblock.

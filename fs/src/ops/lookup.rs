@@ -255,7 +255,7 @@ impl Fs {
         Some(FileId { ino, generation: generation.into() })
     }
 
-    /// Stops keeping a [`kept_file`]. The kernel's remaining references are to earlier files.
+    /// Stops keeping a [`Self::kept_file`]. The kernel's remaining references are to earlier files.
     pub fn release_kept(&self, FileId { ino, generation }: FileId) {
         let mut state = self.ctx.state.lock();
         if state.open_files.kept_generation(ino).map(u64::from) == Some(generation) {

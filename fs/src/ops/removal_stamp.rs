@@ -12,7 +12,7 @@ use crate::{
 /// While this stays equal, no entry of a directory was removed or replaced.
 ///
 /// A change that is lost with its session takes its stamp with it, and a later change can repeat that
-/// stamp. So a caller may keep only a [`locked_removal_stamp`], and only while the session lasts.
+/// stamp. So a caller may keep only a `Fs::locked_removal_stamp`, and only while the session lasts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RemovalStamp {
     generation: u32,

@@ -104,7 +104,7 @@ pub trait Locks: Send + Sync {
 
     /// The live sessions of this namespace that do not hold `name`. Includes every such session that
     /// was opened before the call. The service lists only the lowest
-    /// [`crate::Table::MAX_LISTED_ROWS`] locks of a shard, so for a higher name the result may
+    /// `crate::Table::MAX_LISTED_ROWS` locks of a shard, so for a higher name the result may
     /// include holders.
     async fn sessions_without(&self, name: Name) -> Result<Vec<SessionRow>, Error>;
 

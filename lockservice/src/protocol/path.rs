@@ -18,8 +18,8 @@ pub enum BadPath {
     /// A component contains a control character.
     #[error("a registry path must not contain control characters")]
     Control,
-    /// The path exceeds [`NodePath::MAX_LEN`], or a component exceeds
-    /// [`NodePath::MAX_COMPONENT_LEN`].
+    /// The path exceeds `NodePath::MAX_LEN`, or a component exceeds
+    /// `NodePath::MAX_COMPONENT_LEN`.
     #[error("a registry path is limited to 1024 bytes, and each component to 255")]
     TooLong,
 }

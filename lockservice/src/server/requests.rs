@@ -32,7 +32,7 @@ use crate::{
 const MAX_STREAM_BACKLOG: usize = 1024;
 /// The maximum size of the stats in a renewal, in bytes.
 const MAX_REPORT_BYTES: usize = 64 << 10;
-/// How long [`Service::sessions`] waits for fresh stats.
+/// How long [`Service::list_sessions`] waits for fresh stats.
 const STATS_TIMEOUT: Duration = Duration::from_millis(300);
 
 impl Server {

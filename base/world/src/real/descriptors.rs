@@ -8,7 +8,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 static INHERITED: OnceLock<Rlimit> = OnceLock::new();
 
 /// Raises the soft limit on open files to the hard limit. Programs started through
-/// [`crate::Tasks::process`] get the original limit, because `select()` fails on descriptors
+/// [`crate::Tasks::spawn_process`] get the original limit, because `select()` fails on descriptors
 /// above 1023 and some programs close every possible descriptor in a loop.
 pub fn raise_descriptor_limit() {
     let inherited = getrlimit(Resource::Nofile);

@@ -25,7 +25,7 @@ const UPTIME: Time = Time(1_000_000_000_000);
 const POLL_COST: Duration = Duration::from_micros(10);
 const CONDITION_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Runs the body of a [`virtual_time`] test.
+/// Runs the body of a `virtual_time` test.
 pub fn run_in_virtual_time(blocks_on_threads: bool, test: LocalBoxFuture<'_, ()>) {
     let net = Arc::new(MemoryNet::default());
     let settings = Settings { poll_cost: POLL_COST, blocks_on_threads, net: Some(net) };

@@ -103,7 +103,11 @@ impl MapServer {
         Ok(LeaseGrant { lease: self.config.lease, news, rate, margins })
     }
 
-    pub(crate) async fn news(
+    /// Answers [`Call::News`], without the check of a claim.
+    ///
+    /// # Errors
+    /// Unless this is the leader, and the incarnation has a lease.
+    pub async fn news(
         &self,
         server: ServerId,
         incarnation: Incarnation,

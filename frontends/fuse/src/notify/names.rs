@@ -32,7 +32,7 @@ pub struct StaleName {
 /// cancels the names that were not sent yet.
 pub(super) type Batches = Vec<Weak<[StaleName]>>;
 
-/// As [`can_expire_names`], before there is a notifier.
+/// As `Notifier::can_expire_names`, before there is a notifier.
 #[must_use]
 pub fn kernel_expires_names() -> bool {
     KernelVersion::detect() >= EXPIRE_SINCE

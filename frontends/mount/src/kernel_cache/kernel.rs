@@ -109,7 +109,7 @@ pub(crate) trait Connection: Send + Sync {
         deadline: Time,
     ) -> Result<(), InvalidationTimeout>;
 
-    /// See [`fuse::expire_attributes`].
+    /// See [`fuse::Notifier::expire_attributes`].
     fn expire_attributes(&self, ino: Ino);
 
     async fn send_size_hint(&self, ino: Ino, size: SizeHint, timeout: Duration);
@@ -122,7 +122,7 @@ pub(crate) trait Connection: Send + Sync {
 
     fn fail_io_if_saturated(&self);
 
-    /// See [`fuse::delays_requests`].
+    /// See [`fuse::Notifier::delays_requests`].
     fn delays_requests(&self) -> bool;
 
     /// Reaches the size of `file` through a descriptor of `reader`, or else through one of the daemon.

@@ -32,7 +32,7 @@ impl Replies {
     }
 
     /// Extends the `lifetime` of the attributes of a closed file. Only for the replies that
-    /// [`fuse::expire_attributes`] can overtake.
+    /// [`fuse::Notifier::expire_attributes`] can overtake.
     pub(crate) fn extend_lifetime(&self, entry: &fs::Entry, lifetime: Duration) -> Duration {
         let (ino, now) = (ino_out(entry.attributes.ino), self.world.clock.now());
         let is_useful = !lifetime.is_zero()
