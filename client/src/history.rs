@@ -50,7 +50,8 @@ impl History {
         self.last_loss == 0
     }
 
-    /// A name of `snapshot` that no other snapshot of any history has.
+    /// A text that identifies `snapshot` among those of all clusters. It changes with an accepted loss
+    /// or a disaster recovery, which may have changed the snapshot's content.
     #[must_use]
     pub fn identify(self, snapshot: &Snapshot) -> String {
         // Coordinators that were restored from a copy can assign a snapshot's number again.

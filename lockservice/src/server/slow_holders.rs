@@ -15,7 +15,7 @@ use crate::{
 };
 
 impl Server {
-    /// Restarts the [revocation timeout](super::Config::revocation_timeout) on all shards of this
+    /// Restarts the revocation timeout on all shards of this
     /// coordinator. Call this repeatedly while holders cannot write back: fencing one would lose its
     /// changes, and its recovery would wait for the same storage.
     pub fn report_storage_outage(&self) {

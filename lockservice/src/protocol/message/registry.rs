@@ -28,7 +28,7 @@ pub enum Op {
     Create {
         /// The path, without the suffix of a sequential node.
         path: NodePath,
-        /// The data, at most [`Tree::MAX_DATA_LEN`](crate::registry::Tree::MAX_DATA_LEN) bytes.
+        /// The data, at most `Tree::MAX_DATA_LEN` bytes.
         data: Bytes,
         /// The kind of node to create.
         make: CreateOptions,
