@@ -79,10 +79,10 @@ class Steps(test_commands.Checkout):
             self.assertIn(f" {step}", result.stdout.splitlines()[-1])
 
     def test_failure_beside_the_other_steps_fails_the_run(self):
-        cases = "api) until grep -qx demo ran; do sleep 0.1; done; false ;;"
+        cases = "docs) until grep -qx demo ran; do sleep 0.1; done; false ;;"
         result, _ = self.run_steps(f"{STEPS} --static demo", cases)
         self.assertEqual(result.returncode, 1)
-        self.assertIn("FAILED: api.", result.stdout)
+        self.assertIn("FAILED: docs.", result.stdout)
 
     def test_what_cannot_run_is_listed_last_unless_it_is_required(self):
         for program, body, left_out, cause in [
@@ -105,7 +105,7 @@ class Steps(test_commands.Checkout):
     def test_old_python_costs_no_step_of_make_test(self):
         self.assertEqual(self.run_steps(f"MINOR=9 {STEPS}")[1], self.run_steps(STEPS)[1])
         result, _ = self.run_steps(f"MINOR=9 {STEPS} --static")
-        self.assertRegex(result.stdout, "NOT RUN: lint, api\n.*older than 3.11")
+        self.assertRegex(result.stdout, "NOT RUN: lint\n.*older than 3.11")
 
     def test_bad_settings_are_named_before_any_step(self):
         for setting in ("JOBS=abc", "JOBS=0", "RUNS=0", "RUNS=-1", "STALL=-1", "STALL=0.0"):
