@@ -17,8 +17,12 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 pub(crate) fn version(output: Output) -> Outcome {
     output.line(&format!("plumeria {VERSION}"));
-    let wire::Versions { oldest, newest } = client::identity::versions();
-    output.line(&format!("wire and disk version {newest} (oldest supported: {oldest})"));
+    let peers = client::identity::versions();
+    let wire::Versions { oldest, newest } = peers.of_files();
+    output.line(&format!(
+        "wire and disk version {newest} (oldest supported: {oldest} on disk, {} on the wire)",
+        peers.oldest
+    ));
     output.json(&json!({ "version": VERSION, "format_version": newest.0, "oldest_format_version": oldest.0 }));
     Ok(())
 }

@@ -119,12 +119,12 @@ fn help_and_version_are_commands() {
     assert_eq!(
         stdout(&["version"]),
         format!(
-            "plumeria {release}\nwire and disk version {newest} (oldest supported: {oldest})\n"
+            "plumeria {release}\nwire and disk version {newest} (oldest supported: 4 on disk, {oldest} on the wire)\n"
         )
     );
     assert_eq!(
         serde_json::from_str::<Value>(&stdout(&["version", "--json"])).unwrap(),
-        serde_json::json!({ "version": release, "format_version": newest.0, "oldest_format_version": oldest.0 })
+        serde_json::json!({ "version": release, "format_version": newest.0, "oldest_format_version": 4 })
     );
     let output = plumeria(&["registry", "get", "--help"]);
     assert!(describe(&output).contains("PLUMERIA_CLUSTER"));

@@ -206,6 +206,7 @@ impl Rpc for MapRpc {
             shared_bounds::compress(catalog);
         }
         // Release 0.6.0 takes a coordinator without these marks for an older one.
-        Ok(Response::new(pb::Answer { what: body, checks_claims: true, checks_disks: true }))
+        let marks = wire::VERSIONS.oldest < wire::Version(10);
+        Ok(Response::new(pb::Answer { what: body, checks_claims: marks, checks_disks: marks }))
     }
 }

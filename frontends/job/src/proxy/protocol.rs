@@ -44,6 +44,11 @@ pub(crate) enum Request {
     Query(Query),
 }
 
+const _: () = assert!(
+    wire::VERSIONS.oldest.0 < wire::Version(10).0,
+    "no peer sends the aliases of `Request::Submit`: delete them"
+);
+
 /// A request about jobs. A job is named by its ID or a prefix of that.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Query {
