@@ -8,6 +8,8 @@ use tonic::{
 };
 use world::{Address, Elapsed};
 
+use crate::identity::with_way_to_upgrade;
+
 /// Whether the server may have executed a failed call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Happened {
@@ -149,7 +151,7 @@ impl From<Status> for Error {
         }
         if let Some(address) = status.metadata().get(REFUSED_KEY) {
             let address = String::from_utf8_lossy(address.as_bytes()).into_owned();
-            return Self::Refused { address, reason: status.message().to_owned() };
+            return Self::Refused { address, reason: with_way_to_upgrade(status.message()) };
         }
         let happened = match status.code() {
             Code::InvalidArgument

@@ -123,6 +123,24 @@ pub struct Identity {
     pub versions: Versions,
 }
 
+/// Every release refuses a peer that is too old or too new with these words.
+const SUPPORTS: &str = "supports protocol versions";
+const WAY_TO_UPGRADE: &str = ", and a release runs only beside the previous one: stop everything and \
+    then upgrade all machines, or upgrade one release at a time, from an older one through 0.6.0";
+
+/// Whether `error` says that the releases of two peers are too far apart.
+#[must_use]
+pub fn is_of_distant_release(error: &str) -> bool {
+    error.contains(SUPPORTS)
+}
+
+/// Replaces the remedy in the refusal of an old release, which does not know the way.
+pub(crate) fn with_way_to_upgrade(reason: &str) -> String {
+    let facts =
+        reason.split_once(": upgrade the older one").filter(|_| is_of_distant_release(reason));
+    facts.map_or_else(|| reason.to_owned(), |(facts, _)| format!("{facts}{WAY_TO_UPGRADE}"))
+}
+
 impl fmt::Display for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {} of cluster {}", self.role, self.node, self.cluster)
@@ -168,12 +186,7 @@ impl Identity {
     /// Returns the version to use with a peer.
     pub(crate) fn negotiate_version(self, theirs: Versions) -> Result<Version, String> {
         self.versions.common(theirs).ok_or_else(|| {
-            format!(
-                "{self} supports protocol versions {} and its peer {theirs}, and a release runs only \
-                 beside the previous one: stop everything and then upgrade all machines, or upgrade \
-                 one release at a time, from an older one through 0.6.0",
-                self.versions
-            )
+            format!("{self} {SUPPORTS} {} and its peer {theirs}{WAY_TO_UPGRADE}", self.versions)
         })
     }
 
@@ -193,6 +206,14 @@ impl Identity {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn refusal_by_an_old_release_names_the_way() {
+        let old = "block 3 supports protocol versions 4-8 and its peer 9-10: upgrade the older one, \
+                   through a release that supports both";
+        assert!(with_way_to_upgrade(old).ends_with("through 0.6.0"));
+        assert_eq!(with_way_to_upgrade("another cluster"), "another cluster");
+    }
 
     fn me() -> Identity {
         let versions = Versions { oldest: Version(3), newest: Version(4) };

@@ -36,7 +36,7 @@ pub use auth::denial::is_revocation;
 pub use channel::{Channel, MESSAGE_LIMIT, channel, channel_to, unary};
 pub use error::{Error, Happened};
 pub use http::{HttpOptions, serve_http};
-pub use identity::{ClusterId, ClusterIdError, Identity, NodeId, Role};
+pub use identity::{ClusterId, ClusterIdError, Identity, NodeId, Role, is_of_distant_release};
 pub use routes::{ServiceError, peer, principal};
 pub use server::{Server, ServerHandle, check_exposure, listen};
 pub use timing::pause_between_rounds;

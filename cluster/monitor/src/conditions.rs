@@ -41,6 +41,8 @@ pub struct Conditions {
     pub warnings: Vec<Warning>,
     /// Why the handshakes with these servers fail, if a clock may be the cause.
     pub clock_refusals: BTreeMap<(Role, u64), String>,
+    /// The refusals of the servers whose release is too old or too new for this process.
+    pub distant_releases: BTreeMap<(Role, u64), String>,
     /// The servers that were asked, and have not answered.
     pub unanswered: BTreeSet<(Role, u64)>,
     /// The subjects that the state does not show, such as the records of backups.

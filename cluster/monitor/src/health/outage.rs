@@ -8,6 +8,8 @@ use crate::{
     report::Role,
 };
 
+pub(super) const DISTANT_RELEASE_REMEDY: &str = "see \"From an older release\" in the guide to \
+    upgrading; the servers may be serving the machines of their own release meanwhile";
 pub(super) const NO_LEADER_REMEDY: &str = "if this lasts more than a few seconds, start any coordinator that is down, because it may have \
      entries that the others lack; otherwise check the network between them, and their logs";
 
@@ -69,6 +71,12 @@ fn leaderless(cluster: &ClusterState, conditions: &Conditions) -> (&'static str,
         let remedy = "compare `date` here and on the coordinators' machines, and correct the wrong \
                       clock; the cluster may be serving other machines meanwhile";
         ("no_majority", summary, remedy.to_owned())
+    } else if let Some(reason) = cluster
+        .servers_of(Role::Coordinator)
+        .find_map(|it| conditions.distant_releases.get(&(it.role, it.node)))
+    {
+        let summary = format!("the coordinators run a release that refuses this one: {reason}");
+        ("no_majority", summary, DISTANT_RELEASE_REMEDY.to_owned())
     } else if lacks_disks {
         let summary = format!(
             "no majority: only {with_state} of {all} coordinators are up and have their state"

@@ -128,6 +128,10 @@ pub(super) fn space_remedy(node: u64, conditions: &Conditions) -> String {
 }
 
 fn down(server: &Server, cluster: &ClusterState, conditions: &Conditions) -> Problem {
+    if let Some(reason) = conditions.distant_releases.get(&(server.role, server.node)) {
+        let summary = format!("{server} runs a release that refuses this one: {reason}");
+        return degraded("server_down", summary, super::outage::DISTANT_RELEASE_REMEDY);
+    }
     if let Some(reason) = conditions.clock_refusal(server) {
         let machine = conditions.machine_of(server).map_or("its machine", |it| &it.name);
         return degraded(

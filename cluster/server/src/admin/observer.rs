@@ -415,7 +415,8 @@ impl Observer {
         Ok((nodes.into_iter().partition(is_current), ca_replacement))
     }
 
-    /// Asks the servers that are down. A coordinator may wait for its disk, and any may have a wrong clock.
+    /// Asks the servers that are down. A coordinator may wait for its disk, and any may have a wrong clock
+    /// or release.
     async fn ask_down_servers(&self, cluster: &ClusterState, conditions: &mut Conditions) {
         let deadline = self.world.clock.now() + DOWN_SERVER_TIMEOUT;
         let down = || cluster.servers.iter().filter(|server| !server.up);
@@ -428,6 +429,9 @@ impl Observer {
             match reply {
                 Ok(Err(error)) if wire::may_be_clock(&error) => {
                     conditions.clock_refusals.insert((*role, *node), error);
+                }
+                Ok(Err(error)) if wire::is_of_distant_release(&error) => {
+                    conditions.distant_releases.insert((*role, *node), error);
                 }
                 Ok(Ok(Report { metrics, not_ready: Some(reason), .. }))
                     if metrics.number(&COORDINATOR_DISK_MISSING, &node.to_string()).is_some() =>
