@@ -187,6 +187,10 @@ impl Locks for SnapshotLocks {
         Ok(())
     }
 
+    async fn downgrade(&self, _: Span) -> Result<(), Error> {
+        Ok(())
+    }
+
     async fn claim(
         &self,
         _: LockRequest,

@@ -103,8 +103,12 @@ impl Shared {
         }
     }
 
-    pub(super) async fn give_up(self: &Arc<Self>, span: Span) -> Result<(), Error> {
-        let effects = self.state.lock().machine.revoke(span, None);
+    pub(super) async fn give_up(
+        self: &Arc<Self>,
+        span: Span,
+        keep: Option<Mode>,
+    ) -> Result<(), Error> {
+        let effects = self.state.lock().machine.revoke(span, keep);
         self.run(effects);
         self.with_timeout(self.wait_for_revocations(span)).await.unwrap_or(Err(Error::Deadline))
     }

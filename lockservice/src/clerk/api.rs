@@ -90,6 +90,9 @@ pub trait Locks: Send + Sync {
     /// Releases `span` voluntarily. Calls [`Holder::revoke`] like any other revocation.
     async fn give_up(&self, span: Span) -> Result<(), Error>;
 
+    /// As [`Locks::give_up`], but keeps `span` shared.
+    async fn downgrade(&self, span: Span) -> Result<(), Error>;
+
     /// Sets or releases an advisory lock.
     ///
     /// A waiting request is cancelled when `cancel` completes. It then returns

@@ -20,7 +20,7 @@ impl Shared {
         let all = Span::new(Name(0), Name(u64::MAX)).expect("the range is not empty");
         let deadline = self.world.clock.now() + self.acquire_timeout;
         // Release once before refusing new acquires: a flush may need to acquire further locks.
-        match self.give_up(all).await {
+        match self.give_up(all, None).await {
             Err(Error::Closed) => return Ok(()),
             given_up => given_up?,
         }
@@ -29,7 +29,7 @@ impl Shared {
         let idle = async {
             loop {
                 let changed = self.changed.notified();
-                self.give_up(all).await?;
+                self.give_up(all, None).await?;
                 if self.state.lock().machine.is_idle() {
                     return Ok(());
                 }

@@ -114,7 +114,11 @@ impl Locks for Clerk {
     }
 
     async fn give_up(&self, span: Span) -> Result<(), Error> {
-        self.shared.give_up(self.shared.to_service(span)?).await
+        self.shared.give_up(self.shared.to_service(span)?, None).await
+    }
+
+    async fn downgrade(&self, span: Span) -> Result<(), Error> {
+        self.shared.give_up(self.shared.to_service(span)?, Some(Mode::Shared)).await
     }
 
     async fn claim(

@@ -39,6 +39,7 @@ const LOCK: Span = Span::one(NAME);
 struct Replicas {
     table: InMemory,
     is_down: AtomicBool,
+    has_old_member: AtomicBool,
     term: std::sync::atomic::AtomicU64,
 }
 
@@ -74,6 +75,11 @@ impl Engine for Replicas {
 
     fn moves(&self) -> BoxStream<'static, ()> {
         self.table.moves()
+    }
+
+    fn version(&self) -> wire::Version {
+        let wire::Versions { oldest, newest } = wire::VERSIONS;
+        if self.has_old_member.load(Ordering::SeqCst) { oldest } else { newest }
     }
 }
 
@@ -194,6 +200,29 @@ fn request_that_does_not_wait_expires_nobody() {
         it.world.clock.sleep(LEASE).await;
         assert!(it.is_live());
     });
+}
+
+#[test]
+fn silent_reader_forfeits_any_number_of_locks() {
+    for is_upgraded in [true, false] {
+        run(move |it| async move {
+            it.replicas.has_old_member.store(!is_upgraded, Ordering::SeqCst);
+            let all = Span::new(Name(2), Name(20_000)).unwrap();
+            it.holder.allow_forfeiture(all);
+            drop(it.holder.acquire(all, all, Mode::Shared).await.unwrap());
+            it.world.clock.sleep(Duration::from_secs(1)).await;
+            it.silence_holder().await;
+            let writer = it.open("writer").await;
+            for lock in (1..5000).map(|number| Span::one(Name(2 * number))) {
+                drop(writer.acquire(lock, lock, Mode::Exclusive).await.unwrap());
+            }
+            assert_eq!(it.is_live(), is_upgraded);
+            it.replicas.look(&mut |table| {
+                let listed = table.forfeiture(it.holder.session()).pending();
+                assert!(listed.is_none_or(|it| it.spans.len() < 4100));
+            });
+        });
+    }
 }
 
 #[test]

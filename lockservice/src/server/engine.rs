@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream::BoxStream};
 use parking_lot::Mutex;
 use tokio_stream::wrappers::WatchStream;
+use wire::Version;
 use world::{Time, watch};
 
 use replica::{Host, Role};
@@ -30,6 +31,10 @@ pub trait Engine: Send + Sync + 'static {
     fn leading(&self) -> Option<u64>;
     /// Yields whenever an entry is applied or the role changes.
     fn moves(&self) -> BoxStream<'static, ()>;
+    /// The version by whose rules all replicas apply commands.
+    fn version(&self) -> Version {
+        wire::VERSIONS.newest
+    }
 }
 
 /// An in-memory table that is always the leader.
@@ -123,5 +128,9 @@ impl Engine for Replicated {
         let role = WatchStream::from_changes(self.host.role()).map(|_| ());
         let applied = WatchStream::from_changes(self.host.applied()).map(|_| ());
         futures_util::stream::select(role, applied).boxed()
+    }
+
+    fn version(&self) -> Version {
+        self.host.version()
     }
 }

@@ -10,7 +10,9 @@ use crate::protocol::{
     error::Error,
     forfeiture::{Forfeited, Resume},
     message::Renewal,
+    name::SessionId,
 };
+use crate::table::Table;
 
 /// The reply to a call that is allowed only after a [`Resume`].
 pub(super) fn not_resumed() -> Error {
@@ -46,11 +48,18 @@ impl Server {
         Ok(self.look(|table| table.forfeiture(session).pending().cloned().unwrap_or_default()))
     }
 
+    /// Whether `session` must expire, because a replica of release 0.6.0 would ignore a further forfeiture.
+    pub(super) fn is_at_old_limit(&self, session: SessionId) -> bool {
+        let count =
+            |table: &mut Table| table.forfeiture(session).pending().map_or(0, |it| it.spans.len());
+        self.engine.version() < wire::Version(10) && self.look(count) >= 256
+    }
+
     /// Makes the silent sessions forfeit what others wait for. This runs after each change of the table,
     /// so a waiter pays for one commit. After a failure, the next review tries again.
     pub(super) fn take_awaited_locks(self: &Arc<Self>, inner: &mut Inner, now: Time) {
         let silent = inner.review.kept.clone();
-        for &session in &silent {
+        for &session in silent.iter().filter(|it| !self.is_at_old_limit(**it)) {
             let counts =
                 |waiter| !silent.contains(&waiter) && !self.was_cut_off(inner, waiter, now);
             let due =

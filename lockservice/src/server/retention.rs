@@ -187,6 +187,7 @@ impl Server {
         let is_kept = |(session, retention): &&(SessionId, Retention)| {
             inner.leases.silent_for(*session, now).is_some_and(|time| time < retention.duration)
                 && !self.is_revoked(*session)
+                && !self.is_at_old_limit(*session)
                 && !Bug::SilentSessionExpires.is_enabled()
         };
         let mut kept: BTreeSet<SessionId> =

@@ -16,8 +16,9 @@ use crate::{
     },
 };
 
-/// A session that has forfeited this many spans expires instead, because each one delays a waiter.
-const MAX_FORFEITED_SPANS: usize = 256;
+/// From this many forfeited spans on, a session forfeits all of each lock that is in a waiter's way.
+/// That bounds its list, but can take the lock of an open file.
+const MAX_EXACT_SPANS: usize = 4096;
 
 impl Table {
     pub(super) fn resume(&mut self, Resume { session, forfeitable, seen }: Resume) -> Reply {
@@ -68,10 +69,8 @@ impl<'a> Forfeiture<'a> {
     /// The locks of the session in `need`, if it may forfeit all of them. Only a single shard knows both
     /// the leases and all locks.
     pub(super) fn parts_in(&self, need: Span) -> Vec<Held> {
-        let is_allowed = self.table.live(self.session).is_some_and(|row| {
-            row.forfeitable.is_some_and(|it| it.covers(need))
-                && row.forfeited.spans.len() < MAX_FORFEITED_SPANS
-        });
+        let row = self.table.live(self.session);
+        let is_allowed = row.is_some_and(|row| row.forfeitable.is_some_and(|it| it.covers(need)));
         if !is_allowed || self.table.view().is_some() {
             return Vec::new();
         }
@@ -95,15 +94,32 @@ impl<'a> Forfeiture<'a> {
     ) -> Option<Forfeited> {
         let row = self.table.live(self.session).filter(|row| row.retention.is_silent)?;
         let waiters = self.table.queue.iter().map(|(_, waiter)| waiter);
-        let spans: BTreeSet<Span> = waiters
-            .filter(|waiter| counts(waiter.session))
-            .take(limit)
-            .filter(|waiter| waiter.request.mode == Mode::Exclusive)
-            .map(|waiter| waiter.request.need)
-            .filter(|need| !self.parts_in(*need).is_empty())
-            .collect();
+        let spans: BTreeSet<Span> =
+            waiters
+                .filter(|waiter| counts(waiter.session))
+                .take(limit)
+                .filter(|waiter| waiter.request.mode == Mode::Exclusive)
+                .map(|waiter| waiter.request.need)
+                .filter(|need| !self.parts_in(*need).is_empty())
+                .map(|need| {
+                    if row.forfeited.spans.len() < MAX_EXACT_SPANS {
+                        need
+                    } else {
+                        self.widen(need)
+                    }
+                })
+                .collect();
         let revision = row.forfeited.revision;
         (!spans.is_empty()).then(|| Forfeited { revision, spans: Vec::from_iter(spans) })
+    }
+
+    /// `need` with the locks that it overlaps, if the session may forfeit those too.
+    fn widen(&self, need: Span) -> Span {
+        let (start, end) = (self.table.pieces.overlaps(need))
+            .fold((need.start(), need.end()), |(start, end), (span, _)| {
+                (start.min(span.start()), end.max(span.end()))
+            });
+        Span::new(start, end).filter(|wide| !self.parts_in(*wide).is_empty()).unwrap_or(need)
     }
 
     /// The locks that the client of the session has yet to drop, if there are any.
