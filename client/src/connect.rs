@@ -123,6 +123,13 @@ impl Connector {
         Self { outage_policy, snapshot_reader: Arc::default(), ..self }
     }
 
+    /// Sets [`fs::Config::saves_when_idle`].
+    #[must_use]
+    pub const fn with_idle_saving(mut self, is_on: bool) -> Self {
+        self.config.fs.saves_when_idle = is_on;
+        self
+    }
+
     /// Sets the owner and mode of the root directory, if this client formats the volume.
     #[must_use]
     pub fn with_root(mut self, root: Root) -> Self {

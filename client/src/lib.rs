@@ -84,7 +84,7 @@ pub use outage::OutagePolicy;
 pub use publisher::run_publisher;
 pub use reconnect::{Frontend, keep_connected};
 pub use recoverer::run_recoverer;
-pub use schedule::{run_schedule, take_due_snapshots};
+pub use schedule::{DueSnapshots, run_schedule, take_due_snapshots};
 pub use snapshot_names::{format_time, unused_name};
 pub use snapshots::SnapshotSession;
 pub use status::abort_if_suspended;

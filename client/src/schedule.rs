@@ -7,13 +7,25 @@ use blockstore::snapshot::{Catalog, Series, Snapshot};
 use world::{Time, background};
 
 use crate::{
-    connect::Connector, error::Error, failure::Failure, snapshot_names::scheduled_name,
-    snapshots::Requester,
+    connect::Connector,
+    error::Error,
+    failure::Failure,
+    snapshot_names::scheduled_name,
+    snapshots::{Requester, Scheduled},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// A failed attempt may have stopped the writers, so it is not repeated soon.
 const RETRY_INTERVAL: Duration = Duration::from_secs(600);
+
+/// The outcome of [`take_due_snapshots`].
+#[derive(Debug, Default)]
+pub struct DueSnapshots {
+    /// The new snapshots.
+    pub taken: Vec<Snapshot>,
+    /// The others must wait, because a silent mount would lose its session to them.
+    pub is_put_off: bool,
+}
 
 /// Follows the schedule, and never returns.
 #[world::compile_once]
@@ -26,8 +38,13 @@ pub async fn run_schedule(connector: Connector) {
                 || due(&connector, &catalog, clock.wall().seconds).is_empty())
         {
             let taken = take_due_snapshots(&connector, &catalog).await;
-            for snapshot in taken.iter().flatten() {
+            for snapshot in taken.iter().flat_map(|it| &it.taken) {
                 tracing::info!(name = snapshot.name, "took a scheduled snapshot");
+            }
+            if taken.as_ref().is_ok_and(|it| it.is_put_off) {
+                tracing::info!(
+                    "a scheduled snapshot is put off, because a silent mount has changes"
+                );
             }
             let failure = taken.err().map(|error| format!("{:#}", Failure::from(error)));
             connector.hooks.schedule_checked(failure.as_deref());
@@ -49,15 +66,18 @@ pub async fn run_schedule(connector: Connector) {
 pub async fn take_due_snapshots(
     connector: &Connector,
     catalog: &Catalog,
-) -> Result<Vec<Snapshot>, Error> {
+) -> Result<DueSnapshots, Error> {
     let now = connector.world.clock.wall().seconds;
-    let mut snapshots = Vec::new();
+    let mut snapshots = DueSnapshots::default();
     for series in due(connector, catalog, now) {
         let mut session = connector.open_snapshot_session(Requester::Mount).await?;
         let taken = session.create_scheduled(&scheduled_name(series, now), series).await;
         session.close().await;
-        let Some(snapshot) = taken? else { break };
-        snapshots.push(snapshot);
+        match taken? {
+            Scheduled::Taken(snapshot) => snapshots.taken.push(snapshot),
+            Scheduled::NotDue => break,
+            Scheduled::PutOff => return Ok(DueSnapshots { is_put_off: true, ..snapshots }),
+        }
     }
     Ok(snapshots)
 }

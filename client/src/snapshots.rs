@@ -26,6 +26,8 @@ use crate::{
 const MAX_PAUSE: Duration = Duration::from_secs(40);
 /// How often a publication checks whether all mounts are idle.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How often a scheduled snapshot that waits for the writers looks for a silent one.
+const SILENCE_CHECKS_PER_LEASE: u32 = 10;
 /// The time for cleaning up after a failure.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -39,6 +41,13 @@ pub(crate) enum Requester {
     /// A mount or worker, for the schedule or before an undelete.
     Mount,
     Publisher,
+}
+
+/// The outcome of [`SnapshotSession::create_scheduled`].
+pub(crate) enum Scheduled {
+    Taken(Snapshot),
+    NotDue,
+    PutOff,
 }
 
 /// A session for one snapshot, revert or deletion. Mounts wait until it is [closed](Self::close).
@@ -123,12 +132,13 @@ impl SnapshotSession {
         self.create_with(&mut freeze, name, retention).await.inspect(|_| self.has_created = true)
     }
 
-    /// Takes the scheduled snapshot of `series`, unless another client takes or has taken it.
+    /// Takes the scheduled snapshot of `series`, unless another client takes or has taken it, or a
+    /// silent mount would lose its session to it.
     pub(crate) async fn create_scheduled(
         &mut self,
         name: &str,
         series: Series,
-    ) -> Result<Option<Snapshot>, Error> {
+    ) -> Result<Scheduled, Error> {
         let (world, clerk) = (self.connector.world.clone(), Arc::clone(&self.clerk));
         let mut freeze = Freeze::prepare(&world, &*clerk).await.map_err(fs_error)?;
         if !freeze.claim_schedule().await.map_err(fs_error)?
@@ -138,9 +148,24 @@ impl SnapshotSession {
                 world.clock.wall().seconds,
             )
         {
-            return Ok(None);
+            return Ok(Scheduled::NotDue);
         }
-        self.create_with(&mut freeze, name, Retention::Scheduled(series)).await.map(Some)
+        if Freeze::has_silent_writer(&*clerk).await {
+            return Ok(Scheduled::PutOff);
+        }
+        // A mount that has just fallen silent shows that half a lease before a request ends its session.
+        let found_silent = async {
+            world.clock.sleep(clerk.lease() / SILENCE_CHECKS_PER_LEASE).await;
+            while !Freeze::has_silent_writer(&*clerk).await {
+                world.clock.sleep(clerk.lease() / SILENCE_CHECKS_PER_LEASE).await;
+            }
+        };
+        let create = self.create_with(&mut freeze, name, Retention::Scheduled(series));
+        tokio::select! {
+            biased;
+            taken = create => taken.map(Scheduled::Taken),
+            () = found_silent => Ok(Scheduled::PutOff),
+        }
     }
 
     /// Takes a snapshot for read replicas as soon as all mounts are idle. From `force_at` on, stops

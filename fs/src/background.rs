@@ -9,7 +9,12 @@ use futures_util::future::{Either, select};
 use tokio::sync::Notify;
 use world::background;
 
-use crate::{context::signals::Signals, error::Error, fs::Fs};
+use crate::{
+    context::signals::Signals,
+    error::Error,
+    fs::Fs,
+    timing::{RELEASE_UNUSED_LOCKS_AFTER, SAVE_AFTER},
+};
 
 /// How often the background tasks check for due work.
 const TICK: Duration = Duration::from_secs(1);
@@ -36,6 +41,11 @@ pub(crate) fn start(fs: &Arc<Fs>) {
     spawn_loop(fs, "reclaim", |s| &s.reclaim, TICK, reclaim_task);
     spawn_loop(fs, "write intents", |s| &s.never, INTENTS_TRIM_INTERVAL, intents_task);
     spawn_loop(fs, "write-back retry", |s| &s.never, retry_interval, retry_write_back_task);
+    spawn_loop(fs, "release the barrier", |s| &s.release_barrier, TICK, barrier_task);
+    spawn_loop(fs, "release unused locks", |s| &s.never, TICK, unused_locks_task);
+    if fs.ctx.config.saves_when_idle {
+        spawn_loop(fs, "save when idle", |s| &s.never, TICK, save_task);
+    }
     if fs.journal.uses_quorum() {
         spawn_loop(fs, "journal replicas", |s| &s.journal_replicas, TICK, replicas_task);
     }
@@ -105,6 +115,30 @@ async fn maintenance_task(fs: Arc<Fs>, _signalled: bool) {
     fs.ctx.state.lock().external_memory.snapshots = snapshot_bytes;
     // A safety net: a missing wake-up delays a call until the next tick, not until its deadline.
     fs.ctx.signals.state_changed.notify_waiters();
+}
+
+/// Waits until no call has changed anything for `time`.
+async fn wait_for_pause(fs: &Fs, time: Duration) {
+    let clock = &fs.ctx.world.clock;
+    let due = || fs.ctx.state.lock().last_change + time;
+    while clock.now() < due() {
+        clock.sleep_until(due()).await;
+    }
+}
+
+async fn save_task(fs: Arc<Fs>, _signalled: bool) {
+    wait_for_pause(&fs, SAVE_AFTER).await;
+    // An error stays with its file, or stops the mount.
+    let _ = fs.writeback.save().await;
+}
+
+async fn unused_locks_task(fs: Arc<Fs>, _signalled: bool) {
+    wait_for_pause(&fs, RELEASE_UNUSED_LOCKS_AFTER).await;
+    fs.prefetcher.downgrade_extra_locks().await;
+}
+
+async fn barrier_task(fs: Arc<Fs>, _signalled: bool) {
+    fs.barrier.release_if_idle().await;
 }
 
 async fn pack_task(fs: Arc<Fs>, _signalled: bool) {

@@ -17,7 +17,7 @@ use tokio::sync::Mutex;
 use crate::{
     barrier::state::BarrierHold,
     bug::Bug,
-    context::{Context, owner::WeakOwner},
+    context::Context,
     error::Error,
     handover::state::Phase,
     journal::{JournalWriter, Trim},
@@ -36,15 +36,12 @@ const MAX_PREPARATION: Duration = Duration::from_secs(5);
 const MAX_SHRINKING: Duration = Duration::from_secs(15);
 /// The writers resume if the flush at the barrier makes no progress for this time.
 const STALL_TIMEOUT: Duration = Duration::from_millis(500);
-/// Up to this many dirty files may go into the journal whether they are in use or not.
-const MAX_UNUSED_INLINE_FILES: usize = 64;
 
 /// A mount's hold on the snapshot barrier.
 pub(crate) struct Barrier {
     ctx: Arc<Context>,
     journal: Arc<JournalWriter>,
     writeback: Arc<Writeback>,
-    weak_self: WeakOwner<Self>,
     /// Held while the barrier is acquired.
     barrier_mutex: Mutex<()>,
 }
@@ -55,11 +52,10 @@ impl Barrier {
         journal: &Arc<JournalWriter>,
         writeback: &Arc<Writeback>,
     ) -> Arc<Self> {
-        ctx.new_owner(|weak_self| Self {
+        Arc::new(Self {
             ctx: Arc::clone(ctx),
             journal: Arc::clone(journal),
             writeback: Arc::clone(writeback),
-            weak_self,
             barrier_mutex: Mutex::default(),
         })
     }
@@ -96,6 +92,7 @@ impl Barrier {
                     state.credit.set_has_snapshots(has_snapshots);
                     state.credit.copies.forget_known();
                     state.barrier.hold = BarrierHold::Held;
+                    state.barrier.acquired = self.ctx.world.clock.now();
                 }
                 may_change
             })
@@ -127,7 +124,10 @@ impl Barrier {
             self.flush_once().await?;
             let is_late = self.ctx.world.clock.now() >= started + MAX_PREPARATION;
             let state = self.ctx.state.lock();
-            if is_late || !Throttle::can_shrink(state.dirty_cost()) || writable(&state).is_empty() {
+            if is_late
+                || !Throttle::can_shrink(state.dirty_cost())
+                || state.writable_files().is_empty()
+            {
                 return Ok(());
             }
         }
@@ -162,27 +162,9 @@ impl Barrier {
 
     /// Writes back, commits and checkpoints the changes so far, while the writers continue.
     async fn flush_once(&self) -> Result<(), Error> {
-        self.write_dirty_files().await?;
+        self.writeback.write_dirty_files().await?;
         self.journal.commit().await?;
         self.journal.checkpoint(Trim::Now).await
-    }
-
-    /// Writes the dirty files back. Small changes that a sync may soon need go into the next record
-    /// instead, because that sync would wait for a write-back, and so for a stalled chain.
-    async fn write_dirty_files(&self) -> Result<(), Error> {
-        let (candidates, mut files): (Vec<_>, Vec<_>) = {
-            let state = self.ctx.state.lock();
-            let are_few = state.writeback.len() <= MAX_UNUSED_INLINE_FILES;
-            let is_in_use = |ino| state.open_files.is_open(ino) || state.journal.waits_for(ino);
-            writable(&state).into_iter().partition(|ino| are_few || is_in_use(*ino))
-        };
-        for ino in candidates {
-            // An error recurs in the write-back, which keeps it with the file.
-            if !self.writeback.try_inline(ino).await.unwrap_or(false) {
-                files.push(ino);
-            }
-        }
-        self.writeback.write_back(files).await
     }
 
     /// Stops all changes, and flushes those that were made. If the disk stalls, the writers resume
@@ -246,7 +228,7 @@ impl Barrier {
         }
         loop {
             if !Bug::SnapshotUnwritten.is_enabled() {
-                self.write_dirty_files().await?;
+                self.writeback.write_dirty_files().await?;
             }
             self.ctx.wait_until(|state| state.is_idle(EVERYTHING)).await?;
             match self.journal.commit().await {
@@ -273,7 +255,7 @@ impl Barrier {
     }
 
     fn is_drained(&self, state: &State) -> bool {
-        let is_written = writable(state).is_empty() || Bug::SnapshotUnwritten.is_enabled();
+        let is_written = state.writable_files().is_empty() || Bug::SnapshotUnwritten.is_enabled();
         let is_checkpointed = !state.needs_checkpoint(EVERYTHING)
             && self.journal.ring().is_none_or(|journal| journal.is_empty());
         is_written
@@ -312,18 +294,9 @@ impl Barrier {
     }
 }
 
-/// The files that need write-back, except the [failed ones](failed_files).
-fn writable(state: &State) -> Vec<InodeNo> {
-    state.writeback.files().filter(|ino| !has_failed(state, *ino)).collect()
-}
-
 /// The dirty files whose write-back has failed. A drain retries them once. If that fails too, the
 /// snapshot has the content that is on the disk, because waiting would also stop the deletions that
 /// free space.
 fn failed_files(state: &State) -> Vec<InodeNo> {
-    state.writeback.files().filter(|ino| has_failed(state, *ino)).collect()
-}
-
-fn has_failed(state: &State, ino: InodeNo) -> bool {
-    state.cache.inode(ino).is_none_or(|it| it.error.is_some() || it.hit_enospc)
+    state.writeback.files().filter(|ino| state.has_failed_write_back(*ino)).collect()
 }

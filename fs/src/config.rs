@@ -15,6 +15,8 @@ pub struct Config {
     pub log_push_after: Duration,
     /// The age at which dirty file data is written back and committed metadata is checkpointed.
     pub data_push_after: Duration,
+    /// Whether a pause between changes makes them durable at once.
+    pub saves_when_idle: bool,
     /// The operation timeout: how long a call waits for other mounts or the disk before it fails.
     pub patience: Duration,
     /// The longest time for which the kernel may cache names and attributes.
@@ -32,6 +34,7 @@ impl Default for Config {
             cache_bytes: 512 << 20,
             log_push_after: Duration::from_secs(5),
             data_push_after: Duration::from_secs(30),
+            saves_when_idle: true,
             patience: DEFAULT_OPERATION_TIMEOUT,
             keep_at_most: Duration::from_secs(3600),
             lock_turn: Duration::from_millis(8),

@@ -29,7 +29,12 @@ use world::World;
 
 use self::{outage::Outage, signals::Signals, state_mutex::StateMutex};
 use crate::{
-    config::Config, error::Error, kernel::KernelCache, layout::features::Features, state::State,
+    config::Config,
+    error::Error,
+    keeper::Keeper,
+    kernel::KernelCache,
+    layout::features::Features,
+    state::{State, unsaved::UnsavedFile},
 };
 
 /// The evictions, each of bounded effort, after a cache has become smaller. They suffice for 1 GiB,
@@ -49,6 +54,7 @@ pub(crate) struct Context {
     pub signals: Arc<Signals>,
     /// The kernel's caches, if the file system is mounted through the kernel.
     pub kernel: RwLock<Option<Arc<dyn KernelCache>>>,
+    pub keeper: OnceLock<Arc<dyn Keeper>>,
     /// The volume's features as of the last read of the superblock.
     pub features: Mutex<Features>,
     /// Whether the mount has started a journal, without which it changes nothing.
@@ -93,6 +99,7 @@ impl Context {
             config,
             signals: Arc::default(),
             kernel: RwLock::new(None),
+            keeper: OnceLock::new(),
             features: Mutex::default(),
             has_journal: AtomicBool::new(false),
             updates_atime: AtomicBool::new(true),
@@ -152,6 +159,9 @@ impl Context {
             }
             let lost_bytes = state.cache.dirty_bytes() + state.journal.uncommitted_bytes();
             let (reason, is_expired) = (error.to_string(), error == Error::Expired);
+            let is_closing = state.status.is_closing();
+            // Under the mutex, so that whoever sees the failure finds the files with the keeper.
+            self.keep(|| state.unsaved_files());
             state.fail(error);
             if self.is_follower() {
                 tracing::debug!(error = reason, "read replica stopped");
@@ -162,6 +172,8 @@ impl Context {
                 );
             } else if is_expired {
                 tracing::error!(lost_bytes, "the session ended with unsaved changes or held locks");
+            } else if is_closing {
+                tracing::error!(error = reason, lost_bytes, "the last write-back was given up");
             } else {
                 tracing::error!(
                     error = reason,
@@ -172,6 +184,13 @@ impl Context {
         }
         self.signals.state_changed.notify_waiters();
         self.drop_kernel_cache();
+    }
+
+    /// Passes the files that `collect` returns to the keeper, if there is one.
+    pub(crate) fn keep(&self, collect: impl FnOnce() -> Vec<UnsavedFile>) {
+        if let Some(keeper) = self.keeper.get() {
+            collect().into_iter().for_each(|file| keeper.keep(file));
+        }
     }
 
     /// Starts to invalidate everything that the kernel has cached.

@@ -83,7 +83,7 @@
 //!
 //! The synchronous `Context::state` comes after all of these and is never held across an await.
 //! Under it, code may lock `Context::features` and `Context::kernel`, and call the synchronous
-//! methods of the journal, the clerk and the caller's `txn::guard::Guard`.
+//! methods of the journal, the clerk, the [`Keeper`] and the caller's `txn::guard::Guard`.
 //!
 //! # Terms for writing
 //!
@@ -116,6 +116,7 @@ pub mod fuzz;
 pub mod handover;
 mod inode_map;
 pub mod journal;
+mod keeper;
 mod kernel;
 pub mod layout;
 pub mod mkfs;
@@ -153,6 +154,7 @@ pub use fsck::{check, repair, salvage};
 pub use inode_map::InodeMap;
 pub use journal::recover::Recovery;
 pub use journal::truncations;
+pub use keeper::Keeper;
 pub use kernel::{CurrentSize, KernelCache, MAX_IO_PAUSE};
 pub use layout::{geometry::METADATA_ADDRESSES, restore_evidence::RestoreEvidence};
 pub use layout::{geometry::is_metadata_chunk, quota::belongs_to_files};
@@ -174,7 +176,7 @@ pub use space::census::inodes_on;
 pub use space::dirty_segments;
 pub use space::orphans;
 pub use state::contention::{MovingLock, SharingPattern};
-pub use state::loss::Loss;
+pub use state::{loss::Loss, unsaved::UnsavedFile};
 pub use tree_scan::{TreeEntry, scan_tree};
 pub use txn::guard::{ExpectedFiles, FileId, Guard, Subject, guarded};
 pub use types::{

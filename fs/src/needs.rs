@@ -105,6 +105,11 @@ impl NeedProvider {
             Need::WrittenBack(ino) => {
                 self.await_write_back(retry, WRITE_BACK, self.writeback.write_for_commit(ino)).await
             }
+            Need::ClosedFilesWrittenBack => {
+                // These write-backs may wait for a commit, and that for pinned locks.
+                retry.pins.clear();
+                self.await_write_back(retry, WRITE_BACK, self.writeback.write_closed_files()).await
+            }
             Need::Admission => self.await_admission(retry).await,
             Need::MetadataMemory => {
                 // The commit may wait for write-backs, and those may wait for pinned locks.

@@ -75,7 +75,7 @@ pub(crate) fn may_prefetch_locks() -> bool {
 }
 
 /// Whether a request for nearby locks includes the inodes between them. Those can belong to any tree. If
-/// this mount fell silent while it held their locks exclusively, their readers would end its session.
+/// this mount falls silent before it has downgraded their locks, their readers end its session.
 #[derive(Clone, Copy)]
 enum Gaps {
     Take,
@@ -497,7 +497,16 @@ impl Prefetcher {
         };
         let groups = missing.chunk_by(|name, next| next.0 - name.0 <= MAX_LOCK_GAP);
         let wide = groups.filter(|group| group[group.len() - 1].0 - group[0].0 + 1 >= min_span);
-        let spans = wide.flat_map(|group| covering_spans(group, max_gap)).collect();
+        let spans: Vec<Span> = wide.flat_map(|group| covering_spans(group, max_gap)).collect();
+        if mode == Mode::Exclusive {
+            let names = spans.iter().flat_map(|span| span.start().0..span.end().0).map(Name);
+            let is_gap = |name: &Name| {
+                missing.binary_search(name).is_err()
+                    && self.ctx.locks.granted(*name, mode).is_none()
+            };
+            let gaps: Vec<InodeNo> = names.filter(is_gap).filter_map(InodeNo::of_lock).collect();
+            self.ctx.state.lock().prefetch.upgrades.add_extra(&gaps);
+        }
         self.request_spans(spans, mode).await;
     }
 

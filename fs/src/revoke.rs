@@ -143,6 +143,7 @@ impl Revoker {
         }
         {
             let mut state = self.ctx.state.lock();
+            self.ctx.keep(|| state.unsaved_files_in(span));
             if is_downgrade {
                 self.writeback.drop_unwritable_data(&mut state, span);
             } else {

@@ -13,6 +13,7 @@ pub(crate) mod loss;
 pub(crate) mod memory;
 pub(crate) mod revocation;
 pub(crate) mod status;
+pub(crate) mod unsaved;
 
 use std::collections::BTreeMap;
 
@@ -21,6 +22,7 @@ use world::Time;
 
 use self::{
     contention::Contention, gates::Gates, loss::Loss, memory::ExternalMemory, status::Status,
+    unsaved::WrittenData,
 };
 use crate::{
     barrier::state::BarrierState,
@@ -60,8 +62,6 @@ pub(crate) const LARGE_COUNTS: [u64; 2] = [(1 << 32) - 2, (1 << 55) - 2];
 #[derive(Default)]
 pub(crate) struct Counters {
     pub operations: u64,
-    /// The attempts of operations to change the volume.
-    pub changes: u64,
     pub waits: u64,
     /// The operations that waited for a read from the disk.
     pub cache_misses: u64,
@@ -74,12 +74,15 @@ pub(crate) struct State {
     /// The volume's key for hashing directory entry names.
     pub hash_key: HashKey,
     pub status: Status,
+    /// When a call last changed the volume.
+    pub last_change: Time,
     pub barrier: BarrierState,
     pub handover: Phase,
     pub cache: Cache,
     pub external_memory: ExternalMemory,
     pub journal: JournalState,
     pub writeback: WritebackQueue,
+    pub written: WrittenData,
     pub stalls: Stalls,
     pub throttle: Throttle,
     pub allocator: Allocator,
@@ -104,6 +107,9 @@ pub(crate) struct State {
     pub counters: Counters,
     /// The directory of each quota that `statfs` has seen, which may have left the cache.
     pub quota_roots: BTreeMap<QuotaId, InodeNo>,
+    /// After a failure, the owner and the size of each file whose modified pages the kernel may still
+    /// send.
+    pub formerly_mapped: BTreeMap<InodeNo, (u32, u64)>,
 }
 
 impl State {
@@ -111,12 +117,14 @@ impl State {
         Self {
             hash_key: HashKey([0, 0]),
             status: Status::default(),
+            last_change: Time::ZERO,
             barrier: BarrierState::default(),
             handover: Phase::default(),
             cache: Cache::default(),
             external_memory: ExternalMemory::default(),
             journal: JournalState::default(),
             writeback: WritebackQueue::default(),
+            written: WrittenData::default(),
             stalls: Stalls::default(),
             throttle: Throttle::default(),
             allocator: Allocator::default(),
@@ -139,6 +147,7 @@ impl State {
             advisory: AdvisoryLocks::default(),
             prefetch: Prefetch::default(),
             quota_roots: BTreeMap::new(),
+            formerly_mapped: BTreeMap::new(),
             counters: Counters::default(),
         }
     }
@@ -172,6 +181,36 @@ impl State {
     /// Adds `ino` to the write-back queue or removes it, according to its cached state.
     pub(crate) fn update_writeback_queue(&mut self, ino: InodeNo, now: Time) {
         self.writeback.update(&mut self.cache, ino, now);
+        if !self.open_files.is_open(ino) {
+            self.writeback.note_close(&self.cache, ino);
+        }
+    }
+
+    /// The closed files whose data must be durable before the next rename of a directory.
+    pub(crate) fn closed_files(&self) -> impl Iterator<Item = InodeNo> {
+        let has_name = |ino| self.cache.inode(ino).is_some_and(|cached| cached.inode.links > 0);
+        self.writeback
+            .closed()
+            .filter(move |ino| has_name(*ino) && !self.has_failed_write_back(*ino))
+    }
+
+    /// Makes the next record wait for [`Self::closed_files`]. Their inodes join it now, so that their
+    /// write-back needs no space in it.
+    pub(crate) fn commit_after_closed_files(&mut self) {
+        for ino in Vec::from_iter(self.closed_files()) {
+            self.inode_changed(ino);
+            self.journal.add_renamed(ino);
+        }
+        self.writeback.forget_closed();
+    }
+
+    /// The files that need write-back, except those whose write-back has failed.
+    pub(crate) fn writable_files(&self) -> Vec<InodeNo> {
+        self.writeback.files().filter(|ino| !self.has_failed_write_back(*ino)).collect()
+    }
+
+    pub(crate) fn has_failed_write_back(&self, ino: InodeNo) -> bool {
+        self.cache.inode(ino).is_none_or(|it| it.error.is_some() || it.hit_enospc)
     }
 
     /// Drops an inode and its pages from the cache, even if they are dirty. An unreported
@@ -199,6 +238,7 @@ impl State {
         self.journal.update_ledger(|ledger| ledger.update_charge(cached));
         self.writeback.dequeue(cached);
         self.cache.update_pages(ino, FilePages::clear);
+        self.written.truncate(ino, 0);
     }
 
     /// Whether this mount's use of `ino` rules out forwarded appends. A mapping changes the
@@ -233,6 +273,10 @@ impl State {
             error == Error::Expired && !self.has_unsaved_changes() && self.advisory.is_empty();
         let loss = self.loss();
         let old = std::mem::replace(self, Self::new());
+        let mapped = old.open_files.open_in(..).filter(|ino| old.open_files.is_mapped(*ino));
+        self.formerly_mapped = mapped
+            .filter_map(|ino| old.cache.inode(ino).map(|it| (ino, (it.inode.uid, it.size))))
+            .collect();
         self.status = Status::failed(error, can_reconnect, loss);
         self.open_files = old.open_files.after_failure();
         for ino in old.lent.unanswered() {

@@ -71,6 +71,20 @@ const _: () = {
     );
 };
 
+// An idle mount, by the time since its last change
+
+/// The mount makes its changes durable. Programs that are still at work rarely pause for this long.
+pub(crate) const SAVE_AFTER: Duration = Duration::from_secs(1);
+
+/// The mount gives up the exclusive locks that it has got together with others, and has not used.
+pub(crate) const RELEASE_UNUSED_LOCKS_AFTER: Duration = Duration::from_secs(2);
+
+/// The mount releases the snapshot barrier. That costs a checkpoint, and a round trip at the next change.
+pub(crate) const RELEASE_BARRIER_AFTER: Duration = Duration::from_secs(10);
+
+/// The same while a snapshot for read replicas is due.
+pub(crate) const RELEASE_WANTED_BARRIER_AFTER: Duration = Duration::from_millis(250);
+
 // A recovery
 
 /// A recovery discards free extents only if all their chains answer within this time. Otherwise it leaves

@@ -51,6 +51,8 @@ pub(crate) enum Effect {
     Truncated(InodeNo),
     /// A file got a new name while it was dirty.
     Renamed(InodeNo),
+    /// A directory got a new name. Any closed file may lie below it.
+    RenamedDirectory,
     /// The kernel got a reference.
     Referenced(InodeNo),
     /// A handle was opened.
@@ -385,7 +387,6 @@ impl<'a> Tx<'a> {
         }
         self.need_barrier()?;
         let can_wait = matches!(self.access, Access::Operation | Access::Io);
-        self.state.counters.changes += u64::from(can_wait);
         if self.state.journal.uncommitted_bytes() > MAX_UNCOMMITTED_BYTES {
             return Err(Need::Commit.into());
         }
@@ -499,6 +500,7 @@ impl Effect {
             }
             Self::Truncated(ino) => state.reclaim.add_truncated(ino),
             Self::Renamed(ino) => state.journal.add_renamed(ino),
+            Self::RenamedDirectory => state.commit_after_closed_files(),
             Self::Referenced(ino) => state.open_files.add_lookup(ino),
             Self::Opened(ino) => {
                 let cached = state.cache.inode(ino).map(|cached| cached.inode.generation);

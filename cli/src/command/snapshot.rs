@@ -10,7 +10,13 @@ use blockstore::{
     snapshot::{Catalog, Command, Schedule, Series, Snapshot},
     usage::Usage,
 };
-use client::{Connector, config::Client, failure::Outcome, format_time, remote::Remote};
+use client::{
+    Connector,
+    config::Client,
+    failure::{Failure, Kind, Outcome},
+    format_time,
+    remote::Remote,
+};
 use futures_util::future::join_all;
 use runtime::snapshots::Target;
 use serde_json::json;
@@ -171,9 +177,17 @@ async fn schedule(connector: &Connector, request: &args::Schedule, output: Outpu
     let mut taken = Vec::new();
     if request.now {
         let catalog = connector.catalog().await?;
-        for snapshot in client::take_due_snapshots(connector, &catalog).await? {
+        let due = client::take_due_snapshots(connector, &catalog).await?;
+        for snapshot in due.taken {
             output.line(&format!("took snapshot {}", snapshot.name));
             taken.push(snapshot.name);
+        }
+        if due.is_put_off {
+            return Err(Failure::new(
+                Kind::Failed,
+                "the schedule is set, but its snapshots wait for a silent mount, which may have unsaved \
+                 changes: `plumeria health` names it, and `plumeria snapshot create` ends its session",
+            ));
         }
     }
     let Schedule { hourly, daily, weekly } = schedule;

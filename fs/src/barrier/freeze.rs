@@ -53,6 +53,13 @@ impl<'a> Freeze<'a> {
         self.acquire(LOCK_BARRIER).await
     }
 
+    /// Whether [`Self::stop_writers`] would wait for a mount that has missed a renewal, and so end its
+    /// session.
+    pub async fn has_silent_writer(locks: &dyn Locks) -> bool {
+        let spans = [LOCK_BEFORE_BARRIER, LOCK_BARRIER].map(Span::one);
+        locks.without_silent_holders(spans.into(), Mode::Exclusive).await.len() < spans.len()
+    }
+
     /// As [`Self::stop_writers`], but returns `false` at once if a mount holds the barrier.
     ///
     /// # Errors

@@ -1,48 +1,60 @@
-//! Releases the snapshot barrier while the mount is idle, so that a snapshot for read replicas stops
-//! no writer.
+//! Releases the snapshot barrier while the mount is idle. A snapshot then stops no writer, and does
+//! not need the session of a mount that has fallen silent.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
-use lockservice::Span;
+use lockservice::{Mode, Span};
 
-use crate::{barrier::Barrier, layout::geometry::LOCK_BARRIER};
-
-/// A mount is idle after this time without a change.
-const IDLE_TIME: Duration = Duration::from_millis(250);
+use crate::{
+    barrier::{Barrier, state::BarrierHold},
+    layout::geometry::{LOCK_BARRIER, LOCK_BEFORE_BARRIER, LOCK_UNCHANGED},
+    timing::{RELEASE_BARRIER_AFTER, RELEASE_WANTED_BARRIER_AFTER},
+};
 
 impl Barrier {
-    /// Starts a task that flushes and releases the barrier at the next pause between changes.
+    /// Asks for the release of the barrier at the next short pause between changes.
     pub(crate) fn release_when_idle(&self) {
-        let mut seen = {
-            let mut state = self.ctx.state.lock();
-            if std::mem::replace(&mut state.barrier.is_waiting_for_idle, true) {
-                return;
-            }
-            state.counters.changes
-        };
-        let weak = self.weak_self.clone();
-        let clock = Arc::clone(&self.ctx.world.clock);
-        self.ctx.world.spawn("release the barrier when idle", async move {
-            loop {
-                clock.sleep(IDLE_TIME).await;
-                let Some(this) = weak.upgrade() else { return };
-                if !this.is_held() || this.flush_if_idle(seen).await {
-                    this.ctx.state.lock().barrier.is_waiting_for_idle = false;
-                    if this.is_held() {
-                        // After an error the publisher revokes the barrier instead.
-                        let _ = this.ctx.locks.give_up(Span::one(LOCK_BARRIER)).await;
-                    }
-                    return;
-                }
-                seen = this.ctx.state.lock().counters.changes;
-            }
-        });
+        let mut state = self.ctx.state.lock();
+        state.barrier.is_wanted = state.barrier.hold == BarrierHold::Held;
+        self.ctx.signals.release_barrier.notify_one();
     }
 
-    /// Flushes if the count of changes is still `seen`. Returns whether the flush succeeded and the
-    /// mount stayed idle. A writer that resumes during the flush does not wait.
-    async fn flush_if_idle(&self, seen: u64) -> bool {
-        let is_idle = || self.ctx.state.lock().counters.changes == seen;
-        is_idle() && self.flush_once().await.is_ok() && is_idle()
+    /// Releases all locks that a snapshot needs, if that is due. After an error, the snapshot revokes
+    /// them instead.
+    pub(crate) async fn release_if_idle(&self) {
+        while self.ctx.state.lock().barrier.is_wanted {
+            self.ctx.world.clock.sleep(RELEASE_WANTED_BARRIER_AFTER).await;
+            if !self.is_held() || self.release_after(RELEASE_WANTED_BARRIER_AFTER).await {
+                self.ctx.state.lock().barrier.is_wanted = false;
+            }
+        }
+        if !self.ctx.config.saves_when_idle
+            || !self.is_idle_for(RELEASE_BARRIER_AFTER)
+            || self.is_held() && !self.release_after(RELEASE_BARRIER_AFTER).await
+        {
+            return;
+        }
+        let _guard = self.barrier_mutex.lock().await;
+        for name in [LOCK_BEFORE_BARRIER, LOCK_UNCHANGED] {
+            let is_released = self.ctx.state.lock().barrier.hold == BarrierHold::Released;
+            if is_released && self.ctx.locks.held(name, Mode::Shared).is_some() {
+                let _ = self.ctx.locks.give_up(Span::one(name)).await;
+            }
+        }
+    }
+
+    /// Flushes and releases the barrier if the mount is idle for `time`, and returns whether it did. A
+    /// writer that resumes during the flush does not wait.
+    async fn release_after(&self, time: Duration) -> bool {
+        self.is_idle_for(time)
+            && self.flush_once().await.is_ok()
+            && self.is_idle_for(time)
+            && self.is_held()
+            && self.ctx.locks.give_up(Span::one(LOCK_BARRIER)).await.is_ok()
+    }
+
+    fn is_idle_for(&self, time: Duration) -> bool {
+        let state = self.ctx.state.lock();
+        self.ctx.world.clock.now().since(state.last_change.max(state.barrier.acquired)) >= time
     }
 }

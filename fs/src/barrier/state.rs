@@ -1,10 +1,13 @@
 //! Whether a mount may change the volume, or must stand still for a snapshot.
 
+use world::Time;
+
 #[derive(Default)]
 pub(crate) struct BarrierState {
     pub hold: BarrierHold,
-    /// A task waits for a pause between changes, to release the barrier.
-    pub is_waiting_for_idle: bool,
+    pub acquired: Time,
+    /// The publisher for read replicas waits for a pause between changes.
+    pub is_wanted: bool,
 }
 
 /// The state of a mount's shared hold on the snapshot barrier.

@@ -45,6 +45,8 @@ impl OpenLocks {
         let has_probed = {
             let mut state = self.ctx.state.lock();
             let Some(ino) = state.replica_files.release(ino, 0, 1) else { return };
+            let state = &mut *state;
+            state.writeback.note_close(&state.cache, ino);
             if !state.open_files.close(ino) {
                 return;
             }
@@ -52,7 +54,7 @@ impl OpenLocks {
             if state.reclaim.on_last_close(ino) {
                 if self.ctx.is_sole_user(ino) {
                     state.drop_data(ino);
-                    self.ctx.admit_writers(&mut state);
+                    self.ctx.admit_writers(state);
                 }
                 self.ctx.signals.reclaim.notify_one();
             }

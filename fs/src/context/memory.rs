@@ -38,7 +38,7 @@ impl Context {
             self.signals.write_back.notify_one();
         }
         let share = state.available(capacity) / 8;
-        if state.journal.uncommitted_cost() > share {
+        if state.journal.uncommitted_cost() > share || state.written.bytes() > 2 * share {
             self.signals.commit.notify_one();
         }
         if state.journal.checkpoint_cost() > share {

@@ -23,7 +23,7 @@ const MAX_TIMEOUT: Duration = Duration::from_secs(100 * 365 * 86_400);
 #[derive(Default)]
 pub(crate) struct Outage {
     timeout: OnceLock<Duration>,
-    /// The mount is being unmounted, so it no longer waits through outages.
+    /// The mount is being unmounted, so its calls no longer wait through outages.
     is_stopping: AtomicBool,
     /// The mount was stopped during an outage, and had no unsaved changes.
     is_abandoned: AtomicBool,
@@ -59,7 +59,12 @@ impl Outage {
 
     /// How long calls wait; `None` if they only have [`crate::Config::patience`].
     pub(crate) fn timeout(&self) -> Option<Duration> {
-        self.timeout.get().copied().filter(|_| !self.is_stopping())
+        self.limit().filter(|_| !self.is_stopping())
+    }
+
+    /// The timeout, also while the mount is being unmounted.
+    pub(crate) fn limit(&self) -> Option<Duration> {
+        self.timeout.get().copied()
     }
 
     pub(crate) fn stop_waiting(&self) {

@@ -18,6 +18,8 @@ pub(crate) struct Signals {
     pub checkpoint: Notify,
     /// Requests reclaim of deleted and truncated files.
     pub reclaim: Notify,
+    /// Requests the release of the snapshot barrier, once the mount is idle.
+    pub release_barrier: Notify,
     /// Wakes all callers of `Context::wait_until`. Sent after each change that one of them may be
     /// waiting for, and on every tick.
     pub state_changed: Notify,

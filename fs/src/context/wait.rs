@@ -101,7 +101,7 @@ impl Context {
     /// As [`Self::new_deadline`], for a step of write-back. In an outage that has no limit, because
     /// its failure would lose data.
     pub(crate) fn new_write_back_deadline(&self) -> Time {
-        if self.outage.timeout().is_some() { Time::NEVER } else { self.new_deadline() }
+        if self.outage.limit().is_some() { Time::NEVER } else { self.new_deadline() }
     }
 
     /// The end of the lease, if that has passed while the session may still be live.

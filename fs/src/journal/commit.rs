@@ -105,6 +105,7 @@ impl JournalWriter {
         {
             let mut state = self.ctx.state.lock();
             state.journal.mark_committed(last_change);
+            state.written.on_commit(last_change);
             self.ctx.balance_memory(&mut state);
         }
         drop(guard);
@@ -224,6 +225,7 @@ impl JournalWriter {
         let last_change = state.journal.last_change();
         if state.journal.uncommitted_bytes() == 0 {
             state.journal.mark_committed(last_change);
+            state.written.on_commit(last_change);
             return Ok(Append::NothingToDo);
         }
         if state.barrier.hold == BarrierHold::Released {

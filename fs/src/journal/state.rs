@@ -31,7 +31,7 @@ use crate::{
 pub(crate) const MAX_UNCOMMITTED_BYTES: u64 = 3 << 20;
 
 /// The most bytes that a changed inode takes in a record.
-const INODE_RECORD_BYTES: u64 = 576;
+pub(crate) const INODE_RECORD_BYTES: u64 = 576;
 /// The most bytes that a changed metadata page takes in a record.
 const PAGE_RECORD_BYTES: u64 = 4096 + 64;
 
@@ -68,8 +68,8 @@ pub(crate) struct JournalState {
     checkpoint_target: u64,
     /// The counter in the last block version.
     last_version: u64,
-    /// Files that were renamed while dirty. The next record waits for their write-back, so that no
-    /// crash exposes an empty file under the new name.
+    /// Files that were dirty when they or a directory were renamed. The next record waits for their
+    /// write-back, so that no crash exposes an empty file under the new name.
     renamed: BTreeSet<InodeNo>,
     /// A commit has waited too long for `renamed`. Further renames of dirty files must wait for
     /// their own write-back, or the commit would starve.

@@ -211,6 +211,7 @@ impl Tx<'_> {
             state.cache.dirty_last_page(ino);
         }
         state.cache.update_pages(ino, |pages| pages.truncate(size));
+        state.written.truncate(ino, size);
         state.journal_receipts(ino, |offset| offset >= size);
         let Some(cached) = state.cache.inode_mut(ino) else { return Ok(()) };
         cached.stale_past_eof |= shrinks && cached.inode.extents().next().is_some();

@@ -36,8 +36,8 @@ impl Fs {
     ///
     /// # Errors
     /// If something could not be written. After [`crate::Config::patience`] without progress, the
-    /// error is [`Error::Late`] and the session keeps its locks. The caller must then abandon the
-    /// session or exit, so that another mount replays the journal.
+    /// error is [`Error::Late`], as after [`Fs::give_up`]. Changes that are not durable get the
+    /// [limit for outages](Fs::set_outage_timeout) instead.
     #[world::compile_once]
     pub async fn close(&self) -> Result<(), Error> {
         self.stop_waiting();
@@ -47,8 +47,10 @@ impl Fs {
             if self.ctx.outage.is_abandoned() {
                 return Ok(());
             }
-            if self.failure() != Some(Error::Expired) {
-                pending::<()>().await;
+            match self.failure() {
+                Some(Error::Expired) => {}
+                Some(given_up @ Error::Late(_)) => return Err(given_up),
+                _ => pending().await,
             }
             self.ctx.world.clock.sleep(EXPIRED_CLOSE_GRACE).await;
             if nothing_is_lost { Ok(()) } else { Err(Error::Expired) }
@@ -82,11 +84,17 @@ impl Fs {
             Err(world::Elapsed) => tracing::info!("the cluster will free the other deleted files"),
         }
         self.ctx.state.lock().status.begin_close();
-        let flushed =
-            self.ctx.until_stalled(started, timeout, "the virtual disk", self.flush_all()).await;
-        if matches!(flushed, Err(Error::Late(_))) {
-            // The locks stay, so that recovery replays the journal.
-            return flushed;
+        let flushed = async {
+            let mut started = started;
+            if let Some(limit) = self.ctx.outage.limit() {
+                self.ctx.until_stalled(started, limit, "the cluster", self.save_all()).await?;
+                started = self.ctx.world.clock.now();
+            }
+            self.ctx.until_stalled(started, timeout, "the virtual disk", self.flush_all()).await
+        };
+        let flushed = flushed.await;
+        if let Err(Error::Late(waiting_for)) = flushed {
+            return Err(self.give_up(waiting_for));
         }
         self.sharing.end_lending().await;
         self.ctx.state.lock().status.check()?;
@@ -102,6 +110,21 @@ impl Fs {
         self.ctx.signals.state_changed.notify_waiters();
         flushed?;
         Ok(closed?)
+    }
+
+    /// Stops waiting for `waiting_for` to take the last changes, and passes the unsaved files to the
+    /// keeper. The session keeps its locks, so that another client replays the journal. Returns the
+    /// error of all later calls.
+    pub fn give_up(&self, waiting_for: &'static str) -> Error {
+        self.ctx.fail(Error::Late(waiting_for));
+        self.failure().unwrap_or(Error::Late(waiting_for))
+    }
+
+    /// Makes the changes durable, however long that takes. [`Self::flush_all`] reports a full disk.
+    async fn save_all(&self) -> Result<(), Error> {
+        let dirty = self.ctx.state.lock().writable_files();
+        self.writeback.write_back(dirty).await?;
+        self.journal.commit().await.or_else(|it| if it.is_no_space() { Ok(()) } else { Err(it) })
     }
 
     async fn flush_all(&self) -> Result<(), Error> {

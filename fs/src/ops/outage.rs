@@ -35,6 +35,12 @@ impl Fs {
         self.ctx.outage.stop_waiting();
     }
 
+    /// Whether a crash would lose a change now.
+    #[must_use]
+    pub fn has_unsaved_changes(&self) -> bool {
+        self.ctx.state.lock().has_unsaved_changes()
+    }
+
     /// Since when and for what the file system waits: its lease has lapsed, or a call has made no
     /// progress for ten seconds.
     #[must_use]

@@ -6,9 +6,16 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
 use lockservice::Mode;
 
-use crate::{error::Error, fs::Fs, layout::geometry::InodeNo, state::loss::Loss, txn::Effect};
+use crate::{
+    error::Error,
+    fs::Fs,
+    layout::geometry::InodeNo,
+    state::{loss::Loss, unsaved::UnsavedFile},
+    txn::Effect,
+};
 
 impl Fs {
     /// Waits until this file system has failed or is closed. Returns whether only its lease was
@@ -39,6 +46,18 @@ impl Fs {
         if self.ctx.state.lock().status.forbid_reconnect() {
             tracing::error!("data written through a mapping was lost");
         }
+    }
+
+    /// Passes the bytes of such a write to the keeper. If their owner is unknown, they are root's.
+    pub fn keep_mapped_write(&self, ino: InodeNo, offset: u64, bytes: Bytes) {
+        let Some(keeper) = self.ctx.keeper.get() else { return };
+        let state = self.ctx.state.lock();
+        let cached = state.cache.inode(ino).map(|cached| (cached.inode.uid, cached.size));
+        let known = cached.or_else(|| state.formerly_mapped.get(&ino).copied());
+        let (uid, size) = known.unwrap_or((0, 0));
+        let size = size.max(offset + bytes.len() as u64);
+        let pieces = vec![(offset, bytes)];
+        keeper.keep_late_pages(UnsavedFile { ino, name: None, uid, size, is_whole: false, pieces });
     }
 
     /// Opens the files that are open on `previous`, which has failed.

@@ -6,6 +6,7 @@ use crate::fs::Fs;
 use crate::{
     dir::check_name,
     error::Error,
+    journal::state::{INODE_RECORD_BYTES, MAX_UNCOMMITTED_BYTES},
     layout::{features::Features, geometry::InodeNo, inode::FileType},
     txn::{Access, Effect, Need, Stop, Tx},
     types::{Caller, Kind, Node, RenameMode},
@@ -145,18 +146,28 @@ impl Tx<'_> {
     }
 
     /// Ensures that the data of `moved` is durable before the record with its new name, so that no
-    /// crash exposes an empty file under that name. Normally the commit waits for the data. The
-    /// caller waits only if the file is busy or the commit is already overdue.
+    /// crash exposes an empty file under that name. A file does not know its directory, so a directory
+    /// stands for all closed files. Normally the commit waits for the data. The caller waits only if a
+    /// file is busy or the commit is already overdue.
     pub(super) fn order_data_before_name(
         &mut self,
         moved: InodeNo,
         written_back: &mut Vec<InodeNo>,
     ) -> Result<(), Stop> {
-        let Some(cached) = self.state.cache.inode(moved) else { return Ok(()) };
         // One write-back suffices: it covers everything that was written before the call.
-        if !cached.needs_write_back() || written_back.contains(&moved) {
+        if written_back.contains(&moved) {
             return Ok(());
         }
+        if self.inode(moved)?.file_type() == Some(FileType::Directory) {
+            if !self.may_commit_wait_for_closed_files() {
+                written_back.push(moved);
+                return Err(Need::ClosedFilesWrittenBack.into());
+            }
+            self.effects.push(Effect::RenamedDirectory);
+            return Ok(());
+        }
+        let cached = self.state.cache.inode(moved).filter(|cached| cached.needs_write_back());
+        let Some(cached) = cached else { return Ok(()) };
         if cached.busy || self.state.journal.renames_must_wait() {
             written_back.push(moved);
             return Err(Need::WrittenBack(moved).into());
@@ -165,7 +176,17 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// Fails if `dir` is `update_moved` or one of its descendants.
+    /// A job that has claimed a file may itself wait for the commit, and the record has limited space.
+    fn may_commit_wait_for_closed_files(&self) -> bool {
+        let (state, mut bytes) = (&*self.state, self.state.journal.uncommitted_bytes());
+        state.closed_files().all(|ino| {
+            let cached = &state.cache[ino];
+            bytes += if cached.changed { 0 } else { INODE_RECORD_BYTES };
+            !cached.busy && !state.journal.renames_must_wait() && bytes <= MAX_UNCOMMITTED_BYTES
+        })
+    }
+
+    /// Fails if `dir` is `moved` or one of its descendants.
     fn check_not_within(&mut self, moved: InodeNo, dir: InodeNo) -> Result<(), Stop> {
         let mut at = dir;
         while at != InodeNo::ROOT {

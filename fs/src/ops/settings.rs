@@ -4,12 +4,17 @@ use std::sync::{Arc, atomic::Ordering};
 
 use blockstore::quorum::Quorum;
 
-use crate::{fs::Fs, kernel::KernelCache};
+use crate::{fs::Fs, keeper::Keeper, kernel::KernelCache};
 
 impl Fs {
     /// Sets the kernel caches to invalidate when a lock is revoked.
     pub fn attach_kernel(&self, kernel: Arc<dyn KernelCache>) {
         *self.ctx.kernel.write() = Some(kernel);
+    }
+
+    /// Sets who gets the file data that cannot be written. Only the first call has an effect.
+    pub fn attach_keeper(&self, keeper: Arc<dyn Keeper>) {
+        self.ctx.keeper.get_or_init(|| keeper);
     }
 
     /// Makes the mount neither give nor take loans, so that it sees only durable changes of other

@@ -72,8 +72,19 @@ impl Fs {
         self.wait_for_commit(&mut deadline).await
     }
 
-    /// Reports, once, an error of an earlier write-back of `ino`. Does no I/O, so it suits
-    /// `close(2)`.
+    /// For `close(2)` of a descriptor that may have written. The kernel releases the handle only later.
+    ///
+    /// # Errors
+    /// As [`Fs::take_writeback_error`].
+    pub fn note_close(&self, ino: InodeNo) -> Result<(), Error> {
+        {
+            let state = &mut *self.ctx.state.lock();
+            state.writeback.note_close(&state.cache, ino);
+        }
+        self.take_writeback_error(ino)
+    }
+
+    /// Reports, once, an error of an earlier write-back of `ino`. Does no I/O.
     ///
     /// # Errors
     /// The write-back error, if there is one.

@@ -4,13 +4,16 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use lockservice::{Mode, Name};
+use lockservice::{Mode, Name, Span};
 
 use crate::{
     error::Error,
     layout::{geometry::InodeNo, span::covering_spans},
     prefetch::{Gaps, Prefetcher, locks_of, may_prefetch_locks, state::MAX_PREFETCH_INODES},
 };
+
+/// The clerk compares each new revocation with all that are running.
+const MAX_CONCURRENT_DOWNGRADES: usize = 128;
 
 impl Prefetcher {
     /// The exclusive lock `name` is missing. Returns the inodes to upgrade together with it, if any.
@@ -51,6 +54,27 @@ impl Prefetcher {
         self.request_contended_locks(inos, Mode::Exclusive, 1, Gaps::Leave).await;
         self.ctx.state.lock().prefetch.upgrades.on_batch(inos, self.ctx.world.clock.now());
         Ok(())
+    }
+
+    /// Keeps only shared the exclusive locks that came with others and are unused, for as long as the
+    /// mount is idle. A silent session can forfeit a shared lock, and the caches stay valid.
+    pub(crate) async fn downgrade_extra_locks(&self) {
+        let last_change = self.ctx.state.lock().last_change;
+        let next = || {
+            let mut state = self.ctx.state.lock();
+            let limit =
+                if state.last_change == last_change { MAX_CONCURRENT_DOWNGRADES } else { 0 };
+            Some(state.prefetch.upgrades.take_extra(limit)).filter(|ranges| !ranges.is_empty())
+        };
+        while let Some(ranges) = next() {
+            let spans = ranges.iter().flat_map(|range| {
+                let span =
+                    |first: Name| Span::new(first, Name(first.0 + range.end.0 - range.start.0));
+                [range.start.lock(), range.start.open_lock()].map(span)
+            });
+            // After an error the locks merely stay.
+            join_all(spans.flatten().map(|span| self.ctx.locks.downgrade(span))).await;
+        }
     }
 
     /// Gives up the locks that a finished walk has not used. If this mount fell silent, readers of those

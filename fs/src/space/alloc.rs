@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use blockstore::{Offset, PAGE};
 use lockservice::{Mode, Name, Pin, Span};
+use rangemap::RangeSet;
 use tokio::sync::{Mutex, oneshot};
 
 use crate::{
@@ -184,6 +185,7 @@ impl SegmentAllocator {
             return Ok(());
         }
         let _no_check = self.exclude_check(LOCK_NEW_INODE_SEGMENT).await?;
+        let own = self.exclusive_locks();
         let mut search = Search::default();
         let mut last = None;
         while let Some(segment) =
@@ -197,6 +199,9 @@ impl SegmentAllocator {
             let only_read = self.shared_directories_in(span);
             let Some(_pin) = self.ctx.try_acquire(span).await? else { continue };
             self.release_later(only_read);
+            if let Some(own) = &own {
+                self.note_extra_locks(segment, own).await?;
+            }
             self.adopt_orphans_in(segment).await?;
             if !self.has_free_inodes(segment).await? {
                 continue;
@@ -234,6 +239,27 @@ impl SegmentAllocator {
             let release = async move { drop(locks.give_up(Span::one(name)).await) };
             self.ctx.world.spawn("release directory", release);
         }
+    }
+
+    /// Records the existing files of a `segment` that was just locked, except those in `own`. Their locks
+    /// become shared at the next pause between changes.
+    async fn note_extra_locks(
+        &self,
+        segment: SegmentNo,
+        own: &RangeSet<Name>,
+    ) -> Result<(), Error> {
+        let bitmap = self.bitmap(segment.inode_map(), segment.inode_map_lock()).await?;
+        let files = bitmap.ones().filter_map(|bit| InodeNo::new(segment, bit));
+        let files: Vec<InodeNo> = files.filter(|ino| !own.contains(&ino.lock())).collect();
+        self.ctx.state.lock().prefetch.upgrades.add_extra(&files);
+        Ok(())
+    }
+
+    /// The locks that are held exclusively, or `None` if the session does not outlast its lease.
+    fn exclusive_locks(&self) -> Option<RangeSet<Name>> {
+        self.ctx.outage.timeout()?;
+        let held = self.ctx.locks.all_held().into_iter().filter(|it| it.mode == Mode::Exclusive);
+        Some(held.map(|it| it.span.start()..it.span.end()).collect())
     }
 
     /// Pins `lock`, which excludes a file system check while a segment is being taken. The check

@@ -116,19 +116,21 @@ impl Driver {
         op: &mut impl FnMut(&mut Tx<'_>) -> Result<T, Stop>,
         retry: Option<&mut RetryState<'_>>,
     ) -> Result<Result<T, Need>, Error> {
-        if matches!(access, Access::Operation | Access::Io) {
+        let is_call = matches!(access, Access::Operation | Access::Io);
+        if is_call {
             check_cancelled()?;
         }
         let mut guard = self.ctx.state.lock();
         let state = &mut *guard;
         state.status.check()?;
-        if state.status.is_closing() && matches!(access, Access::Operation | Access::Io) {
+        if state.status.is_closing() && is_call {
             return Err(Error::Closed);
         }
         // Waiting writers go first when there is room again.
         self.ctx.admit_writers(state);
+        let earlier_change = state.journal.last_change();
         let mut tx = Tx::new(&self.ctx, state, access);
-        if matches!(access, Access::Operation | Access::Io) {
+        if is_call {
             tx.expected = super::guard::expected(&self.ctx);
         }
         tx.borrowing = borrowing;
@@ -138,6 +140,9 @@ impl Driver {
         match op(&mut tx).and_then(|result| tx.charge_space().map(|()| result)) {
             Ok(result) => {
                 tx.apply();
+                if is_call && state.journal.last_change() != earlier_change {
+                    state.last_change = self.ctx.world.clock.now();
+                }
                 state.counters.operations += 1;
                 state.counters.cache_misses += u64::from(retry.is_some_and(|it| it.is_cache_miss));
                 state.evict(self.ctx.cache_capacity());
@@ -171,7 +176,9 @@ fn cause_of(need: &Need) -> (Cause, Option<InodeNo>) {
         Need::Barrier => (Cause::Lock, None),
         Need::IoResumed(_) => (Cause::Kernel, None),
         Need::Inode(_) | Need::Page(..) | Need::Path(..) | Need::Data(..) => (Cause::Read, None),
-        Need::Idle(_) | Need::WrittenBack(_) | Need::Admission => (Cause::WriteBack, None),
+        Need::Idle(_) | Need::WrittenBack(_) | Need::ClosedFilesWrittenBack | Need::Admission => {
+            (Cause::WriteBack, None)
+        }
         Need::MetadataMemory | Need::Commit | Need::Journal => (Cause::Journal, None),
         Need::QuotaUsage(_) | Need::QuotaReclaim | Need::CopyCredit(_) => (Cause::Space, None),
         Need::DataCredit(_)

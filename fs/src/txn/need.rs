@@ -43,6 +43,8 @@ pub(crate) enum Need {
     Idle(InodeNo),
     /// This file's dirty data, on the disk or in the next record.
     WrittenBack(InodeNo),
+    /// The same for all files that are closed.
+    ClosedFilesWrittenBack,
     /// Admission by the write throttle.
     Admission,
     /// Less dirty metadata in memory.

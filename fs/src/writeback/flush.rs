@@ -1,4 +1,4 @@
-//! Flushes the files under a span of locks that is being revoked.
+//! Writes files back before their time: for a revocation, a snapshot, or a pause between changes.
 
 use std::pin::pin;
 
@@ -13,7 +13,7 @@ use crate::{
     layout::geometry::{InodeNo, journal_lock},
     state::State,
     timing::RETRY_INTERVAL,
-    writeback::Writeback,
+    writeback::{Writeback, inline::MAX_BATCH_BYTES},
 };
 
 /// Up to this many dirty files are written inline, or together with a revoked file.
@@ -23,10 +23,65 @@ const MAX_COMPANION_BYTES: u64 = 64 << 10;
 /// The most dirty bytes of a file that is written back before its gate closes. Other files would
 /// have to wait for a larger one.
 const MAX_EARLY_BYTES: u64 = 1 << 20;
+/// Up to this many dirty files may go into the journal whether they are in use or not.
+const MAX_UNUSED_INLINE_FILES: usize = 64;
 /// The most files in one write-back job for a scan.
 const MAX_SCAN_BATCH_FILES: usize = 1024;
 
 impl Writeback {
+    /// Makes the changes so far durable. Large files are left to the background task, so that neither
+    /// the small ones nor the next call wait for them.
+    pub(crate) async fn save(&self) -> Result<(), Error> {
+        let mut files = {
+            let state = &*self.ctx.state.lock();
+            let mut files = state.writable_files();
+            files.retain(|ino| is_small(state, *ino) && !state.cache.is_busy(*ino));
+            files
+        };
+        files = self.inline_wanted(files, self.max_sync_bytes()).await;
+        if !files.is_empty() {
+            self.ctx.signals.commit.notify_one();
+            for batch in files.chunks(MAX_SCAN_BATCH_FILES) {
+                self.write_back(batch.to_vec()).await?;
+            }
+        }
+        self.journal.commit().await?;
+        if self.ctx.state.lock().writeback.make_all_due(self.ctx.world.clock.now()) {
+            self.ctx.signals.write_back.notify_one();
+        }
+        Ok(())
+    }
+
+    /// Makes the next record cover all dirty files, except those whose write-back has failed.
+    pub(crate) async fn write_dirty_files(&self) -> Result<(), Error> {
+        let files = self.ctx.state.lock().writable_files();
+        self.write_back(self.inline_wanted(files, MAX_BATCH_BYTES).await).await
+    }
+
+    /// Puts files of up to `limit` dirty bytes into the next record if they are few, or if a sync may
+    /// soon need them. That sync would wait for a write-back, and so for a stalled chain. Returns the
+    /// other files.
+    async fn inline_wanted(&self, files: Vec<InodeNo>, limit: u64) -> Vec<InodeNo> {
+        let (candidates, mut others): (Vec<_>, Vec<_>) = {
+            let (state, are_few) = (self.ctx.state.lock(), files.len() <= MAX_UNUSED_INLINE_FILES);
+            let is_in_use = |ino| state.open_files.is_open(ino) || state.journal.waits_for(ino);
+            files.into_iter().partition(|ino| are_few || is_in_use(*ino))
+        };
+        for ino in candidates {
+            // An error recurs in the write-back, which keeps it with the file.
+            if !self.try_inline(ino, limit).await.unwrap_or(false) {
+                others.push(ino);
+            }
+        }
+        others
+    }
+
+    /// Makes the next record cover the files that were closed before the call.
+    pub(crate) async fn write_closed_files(&self) -> Result<(), Error> {
+        let files = self.ctx.state.lock().closed_files().collect();
+        self.inline_or_write_back(files).await
+    }
+
     /// Flushes all small files in the background, because another mount is scanning them. Flushing
     /// one file per revocation would cost several writes each.
     pub(crate) fn start_flush_for_scan(&self) {

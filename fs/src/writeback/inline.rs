@@ -29,7 +29,7 @@ const MAX_SYNCED_RENAMED_FILES: usize = 4;
 /// commit has gone through.
 const MAX_RENAME_ROUNDS: u32 = 4;
 /// The most inline bytes of each file in a batch: 16 KiB plus the overhead of the pages.
-const MAX_BATCH_BYTES: u64 = 17 << 10;
+pub(super) const MAX_BATCH_BYTES: u64 = 17 << 10;
 /// The same for a synced file: 128 KiB at any offset.
 const MAX_SYNC_BYTES: u64 = 137 << 10;
 /// The most pages of one file in a record. A stalled file with more takes several records.
@@ -103,7 +103,7 @@ impl Writeback {
     }
 
     /// Inline pages stay in memory until the next checkpoint, so a tiny cache takes fewer.
-    fn max_sync_bytes(&self) -> u64 {
+    pub(super) fn max_sync_bytes(&self) -> u64 {
         (self.ctx.config.cache_bytes / 256).clamp(MAX_BATCH_BYTES, MAX_SYNC_BYTES)
     }
 
@@ -123,14 +123,14 @@ impl Writeback {
         fits || is_small(state, ino, self.max_sync_bytes())
     }
 
-    /// Moves the dirty data of `ino` into the next record, if it is small enough for one of many
-    /// files. Waits while such a file is busy, as a write-back would. Returns whether the file needs
-    /// no write-back now.
-    pub(crate) async fn try_inline(&self, ino: InodeNo) -> Result<bool, Error> {
+    /// Moves the dirty data of `ino` into the next record, if that is at most `limit` bytes. Waits
+    /// while such a file is busy, as a write-back would. Returns whether the file needs no write-back
+    /// now.
+    pub(crate) async fn try_inline(&self, ino: InodeNo, limit: u64) -> Result<bool, Error> {
         let mut pause = None;
         loop {
             let attempt = self.driver.run_as(Access::Plan, |tx| {
-                let may_inline = is_small(tx.state, ino, MAX_BATCH_BYTES);
+                let may_inline = is_small(tx.state, ino, limit);
                 tx.try_inline(ino, may_inline, &self.journal)
             });
             match attempt.await? {
@@ -149,7 +149,7 @@ impl Writeback {
     pub(super) async fn try_inline_all(&self, inos: Vec<InodeNo>) -> Result<Vec<InodeNo>, Error> {
         let mut remaining = Vec::new();
         for ino in inos {
-            if !self.try_inline(ino).await? {
+            if !self.try_inline(ino, MAX_BATCH_BYTES).await? {
                 remaining.push(ino);
             }
         }

@@ -3,7 +3,10 @@
 use futures_util::future::join_all;
 use world::background;
 
-use crate::{disk::MAX_CONCURRENT_WRITES, layout::geometry::InodeNo, writeback::Writeback};
+use crate::{
+    disk::MAX_CONCURRENT_WRITES, layout::geometry::InodeNo, timing::SAVE_AFTER,
+    writeback::Writeback,
+};
 
 /// The most files in one background write-back job, and the bytes after which it takes no more.
 const MAX_JOB_FILES: usize = 4096;
@@ -26,6 +29,9 @@ impl Writeback {
                 return;
             }
             let state = &mut *self.ctx.state.lock();
+            if state.last_change + SAVE_AFTER <= started && self.ctx.config.saves_when_idle {
+                self.ctx.signals.commit.notify_one();
+            }
             state.writeback.requeue(&mut state.cache, &due, started);
         }
     }
@@ -62,14 +68,16 @@ impl Writeback {
     fn files_due(&self) -> Vec<InodeNo> {
         let now = self.ctx.world.clock.now();
         let state = &mut *self.ctx.state.lock();
-        if state.stalls.is_stalled() {
+        // Written data stays in memory until it is committed.
+        if state.stalls.is_stalled() || state.written.bytes() > self.ctx.config.cache_bytes / 2 {
             return Vec::new();
         }
         let has_pressure = state.has_dirty_pressure(self.ctx.config.cache_bytes);
         let mut bytes = 0;
         let mut due = Vec::new();
         for (ino, since) in state.writeback.files_with_times() {
-            let is_old = now.since(since) >= self.ctx.config.data_push_after;
+            let is_old = now.since(since) >= self.ctx.config.data_push_after
+                || state.writeback.was_made_due(since);
             if !(is_old || has_pressure) || due.len() == MAX_JOB_FILES || bytes > MAX_JOB_BYTES {
                 break;
             }

@@ -235,6 +235,14 @@ impl Tx<'_> {
         if !plan.discards.is_empty() {
             cached.stale_past_eof = false;
         }
+        for planned in &plan.runs {
+            self.state.written.add(
+                plan.ino,
+                cached,
+                &planned.run,
+                self.state.journal.last_change(),
+            );
+        }
         let capacity = self.ctx.cache_capacity();
         self.state.cache.update_pages(plan.ino, |pages| {
             plan.runs.iter().for_each(|planned| pages.mark_written(&planned.run));

@@ -46,6 +46,10 @@ pub(crate) struct WritebackQueue {
     busy_inodes: u32,
     /// Files that were streams at a write since the last [`WritebackQueue::take_streams`].
     streams: BTreeSet<InodeNo>,
+    /// The queued files that a program has closed, and no directory's rename has waited for yet.
+    closed: BTreeSet<InodeNo>,
+    /// Files that became dirty before this time are due, whatever their age.
+    due_before: Time,
 }
 
 impl WritebackQueue {
@@ -102,9 +106,34 @@ impl WritebackQueue {
     }
 
     pub(crate) fn dequeue(&mut self, cached: &mut CachedInode) {
-        if let Some(key) = cached.queue_key.take() {
-            self.queue.remove(&key);
+        if let Some(file) = cached.queue_key.take().and_then(|key| self.queue.remove(&key)) {
+            self.closed.remove(&file.ino);
         }
+    }
+
+    /// Records that a program has finished with `ino`, although others may have it open.
+    pub(crate) fn note_close(&mut self, cache: &Cache, ino: InodeNo) {
+        if cache.inode(ino).is_some_and(|cached| cached.queue_key.is_some()) {
+            self.closed.insert(ino);
+        }
+    }
+
+    pub(crate) fn closed(&self) -> impl Iterator<Item = InodeNo> {
+        self.closed.iter().copied()
+    }
+
+    pub(crate) fn forget_closed(&mut self) {
+        self.closed.clear();
+    }
+
+    /// Returns whether any file is dirty.
+    pub(crate) fn make_all_due(&mut self, now: Time) -> bool {
+        self.due_before = now;
+        !self.is_empty()
+    }
+
+    pub(crate) fn was_made_due(&self, dirty_since: Time) -> bool {
+        dirty_since < self.due_before
     }
 
     /// Moves those of `inos` that were written to during their write-back, which began at `since`,
@@ -115,8 +144,12 @@ impl WritebackQueue {
                 && cached.error.is_none()
                 && cached.queue_key.is_some()
             {
+                let was_closed = self.closed.contains(ino);
                 self.dequeue(cached);
                 self.update(cache, *ino, since);
+                if was_closed {
+                    self.note_close(cache, *ino);
+                }
             }
         }
     }

@@ -20,7 +20,13 @@ const FAR: u64 = 15 << 20;
 /// A configuration without periodic journal commits that writes data back after `data_push_after`.
 fn no_periodic_commit(data_push_after: Duration) -> Config {
     let timeout = Duration::from_secs(30);
-    Config { patience: timeout, log_push_after: NEVER, data_push_after, ..Config::default() }
+    Config {
+        patience: timeout,
+        log_push_after: NEVER,
+        data_push_after,
+        saves_when_idle: false,
+        ..Config::default()
+    }
 }
 
 async fn eventually(mut condition: impl FnMut() -> bool) {

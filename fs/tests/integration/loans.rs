@@ -18,7 +18,12 @@ use crate::common::{ME, Mount, ROOT, RecordingKernel, SlowPages, Volume, close};
 /// Two mounts whose relay streams are open, and which write nothing in the background.
 async fn lender_and_borrower(world: &World) -> (Volume, Mount, Mount) {
     let hour = Duration::from_secs(3600);
-    let config = Config { log_push_after: hour, data_push_after: hour, ..Config::default() };
+    let config = Config {
+        log_push_after: hour,
+        data_push_after: hour,
+        saves_when_idle: false,
+        ..Config::default()
+    };
     let volume = Volume::in_world(world.clone(), MemoryDisk::new()).await;
     let (a, b) = (volume.mount_with(config.clone()).await, volume.mount_with(config).await);
     world.clock.sleep(Duration::from_millis(50)).await;

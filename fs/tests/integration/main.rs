@@ -41,6 +41,7 @@ mod recovery;
 mod repair;
 mod restore;
 mod salvage;
+mod saved_work;
 mod slow_commit;
 mod snapshot_names;
 mod snapshots;

@@ -14,7 +14,9 @@ use crate::common::{Mount, ROOT, Volume};
 /// old extents stay in use.
 async fn truncate_and_refill(volume: &Volume, name: &str) -> (Mount, InodeNo) {
     let data_push_after = Duration::from_secs(3000);
-    let mount = volume.mount_with(Config { data_push_after, ..Config::default() }).await;
+    let mount = volume
+        .mount_with(Config { data_push_after, saves_when_idle: false, ..Config::default() })
+        .await;
     let ino = mount.file(ROOT, name, &vec![9; 300_000]).await;
     mount.fs.sync().await.unwrap();
     let change = SetAttributes { size: Some(0), ..SetAttributes::default() };

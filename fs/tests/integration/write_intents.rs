@@ -18,7 +18,14 @@ const NEVER: Duration = Duration::from_secs(3000);
 /// A mount that commits only on request, and writes data back after a second.
 async fn lazy_mount(volume: &Volume) -> Mount {
     let (log_push_after, data_push_after) = (NEVER, Duration::from_secs(1));
-    volume.mount_with(Config { log_push_after, data_push_after, ..Config::default() }).await
+    volume
+        .mount_with(Config {
+            log_push_after,
+            data_push_after,
+            saves_when_idle: false,
+            ..Config::default()
+        })
+        .await
 }
 
 /// Kills `mount`, and returns the mount that has recovered it.

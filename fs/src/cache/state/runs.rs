@@ -183,6 +183,11 @@ impl Runs {
         sealed
     }
 
+    /// The first page and the bytes of each run, and whether it is dirty.
+    pub(crate) fn seal_all(&mut self) -> impl Iterator<Item = (u64, Bytes, bool)> {
+        self.runs.iter_mut().map(|(first, run)| (*first, run.seal().clone(), run.dirty.is_some()))
+    }
+
     /// Marks the pages of `written` as clean, except those that were changed since.
     pub(crate) fn mark_written(&mut self, written: &DirtyRun) {
         let mut keys = Vec::new();

@@ -6,6 +6,7 @@
 
 use std::{collections::BTreeSet, ops::Range};
 
+use rangemap::RangeSet;
 use world::Time;
 
 use super::{IDLE_TIMEOUT, MAX_PREFETCH_INODES};
@@ -24,6 +25,8 @@ pub(crate) struct Upgrades {
     used: BTreeSet<InodeNo>,
     /// The locks from batches that nothing has used yet, also those of earlier walks.
     unused: BTreeSet<InodeNo>,
+    /// The exclusive locks that merely came with others, and that nothing has used yet.
+    extra: RangeSet<InodeNo>,
     uses: usize,
     credit: usize,
     last_use: Time,
@@ -59,6 +62,23 @@ impl Upgrades {
         if self.unused.remove(&ino) {
             self.earn(ino, now());
         }
+        if self.extra.contains(&ino) {
+            self.extra.remove(ino..InodeNo(ino.0 + 1));
+        }
+    }
+
+    /// Records exclusive locks that the mount gets without needing them. `inos` must be sorted.
+    pub(crate) fn add_extra(&mut self, inos: &[InodeNo]) {
+        for run in inos.chunk_by(|ino, next| ino.0 + 1 == next.0) {
+            self.extra.insert(run[0]..InodeNo(run[0].0 + run.len() as u64));
+        }
+    }
+
+    /// Takes up to `limit` ranges of the locks of [`Self::add_extra`] that are still unused.
+    pub(crate) fn take_extra(&mut self, limit: usize) -> Vec<Range<InodeNo>> {
+        let taken: Vec<_> = self.extra.iter().take(limit).cloned().collect();
+        taken.iter().for_each(|range| self.extra.remove(range.clone()));
+        taken
     }
 
     /// Ends the walk if another mount wants one of its locks.

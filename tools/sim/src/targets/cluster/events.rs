@@ -51,6 +51,8 @@ pub(super) const FAILURES_WITHIN_MARGIN: &str = "machines lost within the margin
 pub(super) const RESUMED_SESSIONS: &str = "sessions resumed";
 pub(super) const REPORTED_LOSSES: &str = "losses reported";
 pub(super) const RECONNECTIONS_AFTER_LOSS: &str = "reconnections after lost changes";
+pub(super) const KEPT_COPIES: &str = "unsaved files kept";
+pub(super) const PUT_OFF_SNAPSHOTS: &str = "scheduled snapshots put off";
 pub(super) const RELOADS: &str = "reloads";
 pub(super) const CANCELLED_RELOADS: &str = "reloads given up before the switch";
 pub(super) const OLD_DAEMON_CRASHES: &str = "old daemons killed after the switch";
@@ -109,6 +111,8 @@ pub const EVENTS: &[&str] = &[
     RESUMED_SESSIONS,
     REPORTED_LOSSES,
     RECONNECTIONS_AFTER_LOSS,
+    KEPT_COPIES,
+    PUT_OFF_SNAPSHOTS,
     RELOADS,
     CANCELLED_RELOADS,
     OLD_DAEMON_CRASHES,

@@ -16,6 +16,7 @@ mod pressure;
 mod quiet;
 mod read_replica;
 mod repository;
+mod saved_work;
 mod services;
 mod setup;
 mod slow_links;

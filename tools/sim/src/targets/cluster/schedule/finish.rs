@@ -49,6 +49,7 @@ impl Schedule {
         replica.as_ref().map_or(Ok(()), |replica| self.compare_read_replica(replica))?;
         self.wait_for_recoveries()?;
         self.run_under_cache_pressure()?;
+        super::saved_work::run(self)?;
         half_failure::run(self)?;
         super::slow_links::run(self)?;
         super::sparse_fill::run(self)?;
