@@ -336,11 +336,11 @@ groups:
           summary: "A dead client still has its locks"
           description: "Its recovery fails. Run plumeria health, and see the logs of the coordinators and mounts."
       - alert: PlumeriaMountNotServing
-        expr: plumeria_mount_state{state="serving"} == 0 or up{role="mount"} == 0
+        expr: plumeria_mount_state{state="serving"} == 0
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "The mount {{ $labels.instance }} waits, has failed or is silent"
+          summary: "The mount {{ $labels.instance }} waits or has failed"
           description: "`plumeria doctor` on its machine names the cause and the remedy."
       - alert: PlumeriaMountLostChanges
         expr: increase(plumeria_mount_lost_files_total[1h]) > 0 or plumeria_mount_failed_descriptors > 0

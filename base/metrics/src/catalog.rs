@@ -79,6 +79,8 @@ define! {
         "Files that lost changes or locks together with a session.";
     MOUNT_FAILED_DESCRIPTORS: Gauge "plumeria_mount_failed_descriptors"
         "Open descriptors that fail because of such a loss.";
+    MOUNT_UNSAVED_FILES: Gauge "plumeria_mount_unsaved_files"
+        "Local copies of files that the mount's machine could not write to the cluster.";
     OPERATION_DURATION: Histogram "plumeria_operation_duration_seconds" {operation}
         "Duration of the kernel's requests. Calls that the kernel answers from its cache send \
          none.";

@@ -20,6 +20,7 @@ Mount options (-o):
   nofuseblk              mount as plain FUSE: umount(8) and sync(1) will not wait for write-back
   noidmap                refuse ID-mapped bind mounts; requests then carry the caller's user and group
   direct_read            read-only descriptors bypass the kernel's page cache: slower, but free of its races
+  noidlesync             do not make changes durable whenever the programs pause for a second
   nojobs                 do not run jobs for users who cannot read the node's key
   previous_versions      name the entries of .snapshots by their times, as Samba needs them
   nonempty               do not warn if the mount point is not empty
@@ -106,7 +107,7 @@ pub(crate) struct JobProxy {
 pub(crate) struct Umount {
     /// Mount point to unmount.
     pub(crate) mountpoint: PathBuf,
-    /// Abort the kernel connection, for a daemon that does not respond. Unwritten changes are lost.
+    /// Abort the kernel connection, for a mount that is busy or hangs. Fails unless the changes are saved.
     #[arg(long)]
     pub(crate) force: bool,
 }

@@ -4,6 +4,7 @@
 use std::{
     io::Read as _,
     process::Stdio,
+    sync::mpsc,
     time::{Duration, Instant},
 };
 
@@ -28,6 +29,8 @@ use crate::{
 
 /// How long `--force` waits for the daemon to report its process id.
 const FORCE_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// A longer wait is shown.
+const QUIET_WAIT: Duration = Duration::from_secs(3);
 /// Even when write-back has used up the timeout, the unmount call gets this long.
 const MIN_UNMOUNT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long to repeat a refused unmount. Even `df` or a health check makes a mount busy for a moment.
@@ -63,21 +66,13 @@ pub(crate) async fn run(
         }
     };
     if umount.force {
-        let daemon = control::daemon(&mounted.path, timeout.min(FORCE_PROBE_TIMEOUT));
-        let pid = daemon_pid(&mounted, &daemon);
-        abort_and_detach(&mounted)?;
-        // A live daemon still writes back its cache.
-        if let Some(pid) = pid.filter(|pid| !wait_for_daemon(*pid, left())) {
-            output::notice(&format!(
-                "warning: process {pid} is still writing back, and keeps its locks: see `plumeria \
-                 health`, or kill it and lose those changes"
-            ));
-        }
+        force(world, &mounted, deadline).await?;
         announce();
         output.json(&serde_json::json!({"unmounted": umount.mountpoint.to_string_lossy()}));
         return Ok(());
     }
     let is_read_only = is_read_only(&mounted);
+    let _progress = show_wait(&mounted, timeout);
     let Unmounted { pid, watch, synced, returned, by_another } =
         write_back_and_unmount(world, &mounted, timeout, deadline).await?;
     let still_in_use =
@@ -90,6 +85,9 @@ pub(crate) async fn run(
                  exit before you shut anything down"
             ),
         ));
+    }
+    if let Err(error @ control::Error::Failed) = synced {
+        return Err(Failure::new(Kind::Failed, format!("{shown} is unmounted, but {error}")));
     }
     let lost = synced.is_err_and(is_loss);
     let (written_back, confirmed) = match watch.filter(|_| !lost) {
@@ -124,6 +122,52 @@ pub(crate) async fn run(
         "still_in_use": still_in_use,
     }));
     Ok(())
+}
+
+/// Aborts the kernel's connection. A live daemon still writes back its cache.
+async fn force(world: &World, mounted: &Mounted, deadline: Instant) -> Outcome {
+    let left = || deadline.saturating_duration_since(Instant::now());
+    let probe_timeout = left().min(FORCE_PROBE_TIMEOUT);
+    let daemon = control::daemon(&mounted.path, probe_timeout);
+    let (pid, may_have_changes) = (daemon_pid(mounted, &daemon), !is_read_only(mounted));
+    let may_report = may_have_changes && matches!(daemon, Ok(_) | Err(control::Error::Denied));
+    let watch = if may_report { Watch::begin(world, mounted, probe_timeout).await } else { None };
+    abort_and_detach(mounted)?;
+    let _progress = show_wait(mounted, left());
+    let is_saved = match watch {
+        Some(watch) => check_report(mounted, watch.report(world, left().max(EXIT_GRACE)).await)?,
+        None => !may_have_changes,
+    };
+    let running = pid.filter(|pid| !wait_for_daemon(*pid, left()));
+    if !is_saved && (running.is_some() || matches!(daemon, Err(control::Error::Timeout(_)))) {
+        let shown = mounted.path.display();
+        let message = format!(
+            "{shown} is unmounted, but its daemon has not confirmed its changes: let it run until it exits"
+        );
+        return Err(Failure::new(Kind::Failed, message));
+    }
+    if let Some(pid) = running {
+        output::notice(&format!(
+            "warning: the changes are saved, but process {pid} still holds locks"
+        ));
+    }
+    Ok(())
+}
+
+/// Says what the command waits for, unless the result is dropped soon. A thread does that, because the
+/// calls on the mount block.
+fn show_wait(mounted: &Mounted, timeout: Duration) -> mpsc::Sender<()> {
+    let (running, ended) = mpsc::channel();
+    let path = mounted.path.clone();
+    std::thread::spawn(move || {
+        if ended.recv_timeout(QUIET_WAIT) == Err(mpsc::RecvTimeoutError::Timeout) {
+            let (shown, limit) = (path.display(), output::seconds(timeout));
+            output::notice(&format!(
+                "waiting up to {limit} until the changes of {shown} are saved"
+            ));
+        }
+    });
+    running
 }
 
 /// The attempt that has removed the mount.
@@ -164,8 +208,8 @@ async fn write_back_and_unmount(
         }
         if let Err(error @ (control::Error::Timeout(_) | control::Error::WriteBack(_))) = attempt {
             let message = format!(
-                "{shown} is still mounted: {error}; retry, or use --force and lose unwritten \
-                 changes"
+                "{shown} is still mounted: {error}; retry, or use --force, after which the daemon \
+                 goes on writing back, and keeps on this machine what it cannot write"
             );
             return Err(with_loss(Failure::new(Kind::Failed, message), synced));
         }
@@ -215,7 +259,7 @@ fn check_report(mounted: &Mounted, report: Report) -> Outcome<bool> {
             Kind::Failed,
             format!(
                 "{shown} is unmounted, but its last changes may be lost: {cause}; \
-                 check those files on another mount"
+                 check those files on another mount, and see `plumeria doctor` for local copies"
             ),
         )),
     }

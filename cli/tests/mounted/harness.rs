@@ -95,9 +95,10 @@ impl Cluster {
         assert!(output.status.success(), "{}", describe(&output));
     }
 
-    /// Mounts the cluster on `mnt2` in a separate process, and returns its ID.
+    /// Mounts the cluster on `mnt2` in a separate process, and returns its ID. Its changes stay unsaved
+    /// while a test pauses.
     pub(crate) fn mount_second(&self) -> u32 {
-        self.run(&["mount", &self.text("data"), &self.text("mnt2"), "--detach"]);
+        self.run(&["mount", &self.text("data"), &self.text("mnt2"), "--detach", "-onoidlesync"]);
         self.pid("mount-mnt2")
     }
 

@@ -84,6 +84,7 @@ mod tls;
 mod undelete;
 mod unmount;
 mod unreachable;
+mod unsaved;
 mod usage;
 mod user_files;
 mod volumes;

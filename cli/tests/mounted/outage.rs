@@ -21,7 +21,7 @@ fn start(options: &str) -> Cluster {
         &cluster.text("mnt2"),
         "--detach",
         "-o",
-        options,
+        &format!("noidlesync,{options}"),
     ]);
     cluster
 }

@@ -22,7 +22,7 @@ const NAME_FAILURE: &str = "trap 'echo \"FAILED: $BASH_COMMAND\" >&2' ERR\n";
 fn bash(cluster: &Cluster, script: &str) -> Command {
     let mut command = timers::command("bash");
     command.arg("-c").arg(format!("{PRELUDE}{script}")).env("P", program()).env("LC_ALL", "C");
-    command.current_dir(cluster.launcher.root());
+    command.current_dir(cluster.launcher.root()).env("XDG_STATE_HOME", cluster.path("state"));
     command
 }
 

@@ -276,7 +276,7 @@ fn frozen_daemon_blocks_nothing_forever() {
     let frozen = Frozen::new(cluster.mount_second());
     assert_rejected(&["sync", &mnt2, "--timeout", "200ms"], 3, "no answer");
     assert_rejected(&["umount", &mnt2, "--timeout", "200ms"], 1, "still mounted");
-    cluster.run(&["umount", "--force", &mnt2]);
+    assert_rejected(&["umount", "--force", &mnt2], 1, "has not confirmed its changes");
     assert!(!is_mounted(&cluster.path("mnt2")));
     drop(frozen);
 }

@@ -105,8 +105,6 @@ pub(crate) const PROBLEMS: &[Check] = &[
     check("path_broken", Message, WithReport, Symptom),
     check("mount_waiting", Message, WithReport, Symptom),
     check("volume_abnormal", Message, WithReport, Alone),
-    // A sleeping laptop harms nobody. If another mount needs its locks, that one reports its wait.
-    check("mount_silent", Event, WithReport, Symptom),
 ];
 
 /// Stands for the problems of all servers on one machine.
@@ -124,6 +122,7 @@ pub(crate) const WARNINGS: &[Check] = &[
     check("s3_requests_failing", Message, WithReport, Symptom),
     check("frequent_elections", Message, Unnoticed, Alone),
     check("changes_lost", Message, WithReport, Alone),
+    check("unsaved_files", Message, WithReport, Alone),
     check("certificate_expired", Message, WithReport, Machine),
     check("s3_certificate_expiring", Message, WithReport, Alone),
     check("wrong_clock", Message, WithReport, Alone),
@@ -135,6 +134,8 @@ pub(crate) const ADVICE: &[Check] = &[
     check("no_backup", Nothing, InRecords, Alone),
     check("backup_old", Nothing, InRecords, Alone),
     check("cluster_stopped", Event, Unnoticed, Alone),
+    // A sleeping laptop harms nobody. If another mount needs its locks, that one reports its wait.
+    check("mount_silent", Nothing, InRecords, Alone),
     check("mixed_releases", Nothing, InRecords, Alone),
     check("no_room_for_repair", Nothing, InRecords, Alone),
     check("rebalancing_paused", Nothing, InRecords, Alone),

@@ -99,9 +99,6 @@ fn problems_by_subject(cluster: &ClusterState, conditions: &Conditions) -> Vec<(
         );
         problems.push((session.name.clone(), problem));
     }
-    let silent = cluster.sessions.iter().filter(|it| it.state == SessionState::Silent);
-    let silent = silent.filter(|it| it.role == Role::Mount);
-    problems.extend(silent.map(|it| (it.name.clone(), half_failures::silence(it))));
     // A wait is a symptom, so its causes come first.
     problems.sort_by_key(|(_, it)| (std::cmp::Reverse(it.severity), it.code == "mount_waiting"));
     problems

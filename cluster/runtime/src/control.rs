@@ -34,7 +34,7 @@ pub enum Error {
     Dead,
     /// The file system of the daemon has failed, or has lost changes with its session.
     #[error(
-        "the mount has failed or lost its session (see its log), and changes it had not written back are lost"
+        "the mount has failed or lost its session (see its log), and changes it had not written back are lost from the volume; `plumeria doctor` names the copies that it has kept"
     )]
     Failed,
     /// The daemon does not know the request.

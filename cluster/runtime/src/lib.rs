@@ -8,6 +8,7 @@
 //! | [`session`], [`membership`] | a client's session and its entry in the registry |
 //! | [`reporting`] | metrics and probes |
 //! | [`control`], [`mount_state`] | requests to a mount on this machine |
+//! | [`unsaved`] | the local copies of what mounts could not write |
 //!
 //! Job binaries link this crate, so it uses neither RocksDB nor FUSE.
 #![expect(
@@ -27,6 +28,7 @@ mod process;
 pub mod reporting;
 pub mod session;
 pub mod signals;
+pub mod unsaved;
 mod volume_path;
 mod volume_session;
 

@@ -15,6 +15,9 @@ pub struct MountState {
     pub lost_files_total: u64,
     /// The latest of those files, newest first.
     pub lost_files: Vec<LostFile>,
+    /// The local copies of files that this machine could not write to the cluster.
+    #[serde(default)]
+    pub unsaved_files: u64,
     /// How it serves readers that it cannot inspect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read_path: Option<fs::ReadPath>,
@@ -102,6 +105,7 @@ impl MountState {
             into.set_labeled(&catalog::MOUNT_STATE, state, is_current.into());
         }
         into.set(&catalog::MOUNT_LOST_FILES, self.lost_files_total);
+        into.set(&catalog::MOUNT_UNSAVED_FILES, self.unsaved_files);
         into.set(&catalog::MOUNT_FAILED_DESCRIPTORS, self.failed_descriptors);
     }
 }

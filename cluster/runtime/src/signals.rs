@@ -5,7 +5,10 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Listens for SIGTERM, SIGINT and SIGHUP. A signal that arrives after [`Shutdown::listen`] is
 /// kept until [`Shutdown::requested`] is awaited.
-pub struct Shutdown(Vec<Signal>);
+pub struct Shutdown {
+    signals: Vec<Signal>,
+    was_requested: bool,
+}
 
 impl Shutdown {
     /// Starts listening.
@@ -13,13 +16,22 @@ impl Shutdown {
         let hangup = (!is_hangup_ignored()).then(SignalKind::hangup);
         let kinds = [SignalKind::terminate(), SignalKind::interrupt()].into_iter().chain(hangup);
         let signals = kinds.map(signal).collect::<Result<_, _>>();
-        signals.map(Self).or_fail(Kind::Failed, || "cannot wait for signals".into())
+        let signals = signals.or_fail(Kind::Failed, || "cannot wait for signals".into())?;
+        Ok(Self { signals, was_requested: false })
     }
 
     /// Waits for a signal.
     pub async fn requested(&mut self) {
-        let signals = self.0.iter_mut().map(|signal| Box::pin(signal.recv()));
+        let signals = self.signals.iter_mut().map(|signal| Box::pin(signal.recv()));
         futures_util::future::select_all(signals).await;
+        self.was_requested = true;
+    }
+
+    /// Waits for a signal, unless [`Shutdown::requested`] has already returned one.
+    pub async fn ever_requested(&mut self) {
+        if !self.was_requested {
+            self.requested().await;
+        }
     }
 }
 

@@ -58,8 +58,8 @@ pub async fn run_embedded(
     );
     let ((mounted, mut listener, mut shutdown), gateway) = match (mounted, gateway) {
         (Ok(mounted), Ok(gateway)) => (mounted, gateway),
-        (Ok((mounted, mut listener, _)), Err(failure)) => {
-            mounted.stop(&mut listener, timeout).await.and(embedded.stop().await)?;
+        (Ok((mounted, mut listener, mut shutdown)), Err(failure)) => {
+            mounted.stop(&mut listener, &mut shutdown, timeout).await.and(embedded.stop().await)?;
             return Err(failure);
         }
         (Err(failure), gateway) => {
@@ -87,7 +87,7 @@ pub async fn run_embedded(
         None => {
             // A worker that fails to stop must not prevent the mount's write-back.
             let stopped = stop_workers(&mut workers).await;
-            (mounted.stop(&mut listener, timeout).await, stopped)
+            (mounted.stop(&mut listener, &mut shutdown, timeout).await, stopped)
         }
     };
     gateway::stop(dir, gateway, timeout).await;

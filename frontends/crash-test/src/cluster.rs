@@ -90,6 +90,8 @@ impl<'a> Cluster<'a> {
     fn plumeria(&mut self, name: &str, arguments: &[&dyn AsRef<OsStr>]) -> Step {
         let mut command = launch::own_command().or_cannot("find this program")?;
         command.arg(name).args(arguments).stdin(Stdio::null());
+        // The copies of unsaved files go with the scratch directory.
+        command.env("XDG_STATE_HOME", self.scratch.path("state"));
         command.arg(format!("--timeout={}", humantime::format_duration(self.timeout())));
         // The command's own timeout comes first, because its message names the cause.
         let work = if name == "fsck" { self.options.check_time_limit } else { Duration::ZERO };
@@ -140,7 +142,9 @@ impl<'a> Cluster<'a> {
         // An earlier mount of this name may have left the file, whose number may be another's by now.
         let pid_name = format!("mount-{name}");
         let _ = fs::remove_file(self.scratch.process_file(&pid_name, "pid"));
-        self.plumeria("mount", &[&self.scratch.data(), &self.scratch.path(name), &"--detach"])?;
+        // An early write-back would hide a missing sync.
+        let (data, point) = (self.scratch.data(), self.scratch.path(name));
+        self.plumeria("mount", &[&data, &point, &"--detach", &"-onoidlesync"])?;
         let daemon = self.process(&pid_name)?;
         self.children.adopt(daemon);
         let newest = self.sessions(UNEXPIRED)?.pop_last();
@@ -184,7 +188,9 @@ impl<'a> Cluster<'a> {
                 return Err(self.blame.because(reason));
             }
             match unmounted {
-                Err(stop) if was_frozen && stop.verdict == self.blame => {
+                Err(stop)
+                    if (was_frozen || self.has_lost_session) && stop.verdict == self.blame =>
+                {
                     self.kill_mount(name, &[])?;
                 }
                 unmounted => unmounted?,

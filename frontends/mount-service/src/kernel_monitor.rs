@@ -7,18 +7,19 @@ use mount::Mount;
 use runtime::{mount_state::MountState, session::client_report::KernelMonitor};
 use world::World;
 
-use super::state;
+use super::{state, unsaved::LocalCopies};
 
 pub(super) struct FuseMonitor {
     world: World,
     monitor: Arc<mount::Monitor>,
     status: Box<dyn Fn() -> Option<mount::Status> + Send + Sync>,
+    copies: Option<Arc<LocalCopies>>,
 }
 
 impl FuseMonitor {
-    pub(super) fn new(world: &World, mount: &Mount) -> Self {
+    pub(super) fn new(world: &World, mount: &Mount, copies: Option<Arc<LocalCopies>>) -> Self {
         let status = Box::new(mount.status_reader());
-        Self { world: world.clone(), monitor: mount.monitor(), status }
+        Self { world: world.clone(), monitor: mount.monitor(), status, copies }
     }
 }
 
@@ -36,6 +37,8 @@ impl KernelMonitor for FuseMonitor {
     }
 
     fn state(&self) -> MountState {
-        (self.status)().map(|status| state::convert(&self.world, &status)).unwrap_or_default()
+        let state = (self.status)().map(|status| state::convert(&self.world, &status));
+        let unsaved_files = self.copies.as_ref().map_or(0, |copies| copies.count());
+        MountState { unsaved_files, ..state.unwrap_or_default() }
     }
 }

@@ -17,6 +17,7 @@ pub mod reload;
 mod snapshot;
 mod state;
 pub mod superblock;
+mod unsaved;
 pub mod watchdog;
 
 use std::{ffi::OsString, path::PathBuf, sync::Arc, time::Duration};
@@ -170,7 +171,7 @@ pub async fn serve(
     announcer.stop().await;
     let ended = match switched {
         Some(switched) => mounted.hand_over(&mut listener, switched).await,
-        None => mounted.stop(&mut listener, timeout).await,
+        None => mounted.stop(&mut listener, &mut shutdown, timeout).await,
     };
     listener.exit(ended, &mut shutdown).await
 }

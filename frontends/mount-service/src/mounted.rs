@@ -9,7 +9,7 @@ use client::{
     failure::{Failure, Kind, OrFail as _, Outcome},
     remote::Access,
 };
-use fs::{Fs, InodeNo};
+use fs::Fs;
 use futures_util::FutureExt as _;
 use lockservice::{Locks as _, Registry};
 use monitor::Reporter;
@@ -34,8 +34,15 @@ use super::{
         supervision::Supervision,
     },
     kernel_monitor::FuseMonitor,
+    unsaved::LocalCopies,
     watchdog,
 };
+
+/// After a shutdown signal, write-back gets this long. The local copies of the rest get the other half
+/// of the time after which systemd kills the daemon.
+const SHUTDOWN_WRITE_BACK_TIME: Duration = Duration::from_secs(45);
+/// The log mentions a last write-back that takes longer than this.
+const SLOW_WRITE_BACK: Duration = Duration::from_secs(5);
 
 /// A mounted file system.
 pub struct Mounted {
@@ -43,6 +50,7 @@ pub struct Mounted {
     /// The registry handle of the first session.
     registry: Registry,
     reconnect_task: Task,
+    copies_task: Task,
     /// `None` for a read-only mount.
     schedule_task: Option<Task>,
 }
@@ -54,6 +62,7 @@ struct FuseFrontend {
     /// The client configuration file.
     config: PathBuf,
     records: Option<Records>,
+    copies: Arc<LocalCopies>,
     /// `None` after unmount.
     session: Mutex<Option<Session>>,
 }
@@ -83,6 +92,7 @@ impl Frontend for FuseFrontend {
     }
 
     async fn switch_to(&self, next: Arc<Fs>) -> Result<(), fs::Error> {
+        next.attach_keeper(self.copies.clone());
         self.mount.replace_fs(next).await
     }
 
@@ -127,6 +137,7 @@ impl Mounted {
         let connector = identity.connector(world, access, read_only, timeout).await?;
         let connector = connector.with_outage_policy(options.outage_policy());
         let connector = connector.with_previous_versions(options.previous_versions);
+        let connector = connector.with_idle_saving(options.saves_when_idle);
         let connector = DiskCache::attach(world, connector, plan).await?;
         let subject = Subject::new(&plan.client, connector.volume(), Content::Volume, options);
         let connection = connector.connect().await?;
@@ -152,7 +163,9 @@ impl Mounted {
                 return Err(failure);
             }
         };
-        kernel_monitor.get_or_init(|| Box::new(FuseMonitor::new(world, &mount)));
+        let (copies, copies_task) = LocalCopies::start(world, &mount, plan.client.cluster);
+        kernel_monitor
+            .get_or_init(|| Box::new(FuseMonitor::new(world, &mount, Some(copies.clone()))));
         let (registry, session) = (connection.clerk().registry(), connection.clerk().session().0);
         let mountpoint = &attachment.mountpoint;
         tracing::info!(?mountpoint, session, version = reporting::VERSION, "mount started");
@@ -161,6 +174,7 @@ impl Mounted {
             mount,
             config: attachment.origin.config(),
             records,
+            copies,
             session: Mutex::new(None),
         });
         frontend.replace_connection(connection);
@@ -176,7 +190,11 @@ impl Mounted {
         let mount = &frontend.mount;
         let listener =
             Listener::start(world, plan, mount, subject, supervision, confirmation).await;
-        Ok((Self { frontend, registry, reconnect_task, schedule_task }, listener, shutdown))
+        Ok((
+            Self { frontend, registry, reconnect_task, copies_task, schedule_task },
+            listener,
+            shutdown,
+        ))
     }
 
     /// Starts the mount of `dev`, whose process also runs the servers.
@@ -197,6 +215,10 @@ impl Mounted {
 
     /// The current session, as the source of a handover.
     pub fn outgoing(&self) -> Outcome<Outgoing> {
+        if !self.frontend.copies.are_written() {
+            let reason = "the daemon has unsaved files in its memory: see `plumeria doctor`";
+            return Err(Failure::new(Kind::Failed, reason));
+        }
         let outgoing = self.frontend.session.lock().as_ref().map(|it| it.connection.outgoing());
         outgoing.ok_or_else(|| Failure::new(Kind::Failed, "the mount has no session"))
     }
@@ -221,7 +243,8 @@ impl Mounted {
     pub(crate) fn reporter(&self) -> Arc<dyn Reporter> {
         let frontend = Arc::clone(&self.frontend);
         reporting::reporter(move || {
-            let monitor = FuseMonitor::new(&frontend.world, &frontend.mount);
+            let monitor =
+                FuseMonitor::new(&frontend.world, &frontend.mount, Some(frontend.copies.clone()));
             client_report::of_mount(&frontend.world, &frontend.fs(), &monitor)
         })
     }
@@ -241,29 +264,73 @@ impl Mounted {
         session.iter().flat_map(|session| &session.watchdog).for_each(Task::abort);
         let is_closed = released?.close().await;
         session.into_iter().for_each(|session| session.end(is_closed).abandon());
+        self.frontend.copies.written().await;
+        self.copies_task.abort();
         Ok(())
     }
 
-    /// Writes everything back and unmounts, even if files are still open.
+    /// Unmounts, even if files are still open, and writes everything back. What the cluster does not take
+    /// within the limit for outages, or soon after a `shutdown` signal, is kept on a local disk. While
+    /// that disk refuses it too, this does not return.
     #[world::compile_once]
-    pub async fn stop(self, listener: &mut Listener, timeout: Duration) -> Outcome {
+    pub async fn stop(
+        self,
+        listener: &mut Listener,
+        shutdown: &mut Shutdown,
+        timeout: Duration,
+    ) -> Outcome {
         self.reconnect_task.abort();
         self.schedule_task.iter().for_each(Task::abort);
-        let FuseFrontend { world, mount, .. } = &*self.frontend;
-        let watchers = listener.watchers.take();
+        let FuseFrontend { world, mount, copies, .. } = &*self.frontend;
+        let mut watchers = Some(listener.watchers.take());
         // After a signal, programs can write until the unmount.
         let is_unmounted = mount.ended().now_or_never().is_some();
-        let was_saved = is_unmounted && mount.fs().is_saved(InodeNo::ROOT);
-        let unmounted = mount.unmount(timeout, true).await;
+        if let Some(watchers) = watchers.take_if(|_| is_unmounted && mount.is_saved()) {
+            watchers.report(world, None).await;
+        }
+        let unmounted = tokio::select! {
+            biased;
+            unmounted = mount.unmount_with(timeout, true, Box::pin(copies.tried())) => unmounted,
+            never = limit_write_back(world, mount, shutdown) => never,
+        };
         let session = self.frontend.session.lock().take();
         if let Some(session) = session {
             session.end(unmounted.is_ok()).detach();
         }
+        copies.tried().await;
         let unmounted = unmounted.or_fail(Kind::Failed, || "cannot unmount cleanly".into());
-        let loss = unmounted.as_ref().err().filter(|_| !was_saved);
-        watchers.report(world, loss).await;
+        if let Some(watchers) = watchers {
+            watchers.report(world, unmounted.as_ref().err()).await;
+        }
+        copies.written().await;
+        self.copies_task.abort();
         unmounted?;
         tracing::info!(mountpoint = ?mount.path(), "mount stopped");
         Ok(())
+    }
+}
+
+/// Gives the last write-back of `mount` up once a shutdown signal is old enough.
+async fn limit_write_back(world: &World, mount: &Mount, shutdown: &mut Shutdown) -> ! {
+    let explain = async {
+        world.clock.sleep(SLOW_WRITE_BACK).await;
+        if mount.fs().has_unsaved_changes() {
+            tracing::warn!(
+                pid = std::process::id(),
+                "the last changes wait for the cluster; SIGTERM ends the wait within a minute, and \
+                 keeps the unsaved files on this machine"
+            );
+        }
+    };
+    let wait = async {
+        shutdown.ever_requested().await;
+        world.clock.sleep(SHUTDOWN_WRITE_BACK_TIME).await;
+    };
+    futures_util::future::join(explain, wait).await;
+    loop {
+        if mount.fs().has_unsaved_changes() {
+            mount.fs().give_up("the cluster before the shutdown");
+        }
+        world.clock.sleep(SLOW_WRITE_BACK).await;
     }
 }

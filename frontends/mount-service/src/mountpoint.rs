@@ -25,7 +25,7 @@ pub fn check(path: &Path, needed: &Path) -> Outcome<PathBuf> {
             Ok(Condition::Waiting { cause, .. }) => {
                 return Err(Failure::usage(format!(
                     "{} is already mounted, and waits for {cause}; it continues by itself, and \
-                     `plumeria umount --force` gives up its unwritten changes",
+                     `plumeria umount --force` detaches it",
                     existing.path.display()
                 )));
             }

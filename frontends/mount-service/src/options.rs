@@ -52,6 +52,8 @@ pub struct MountOptions {
     pub nonempty: bool,
     /// Users without the node's key may run jobs through the mount.
     pub(crate) jobs: bool,
+    /// A pause between changes makes them durable.
+    pub(crate) saves_when_idle: bool,
     /// `.snapshots` has the names that Samba needs for Previous Versions.
     pub(crate) previous_versions: bool,
     /// Where to serve `/metrics`, `/livez` and `/readyz`.
@@ -93,6 +95,7 @@ impl Default for MountOptions {
             remount: false,
             nonempty: false,
             jobs: true,
+            saves_when_idle: true,
             previous_versions: false,
             http: None,
             volume: None,
@@ -179,6 +182,7 @@ impl MountOptions {
             "idmap" | "noidmap" => self.extra.idmap = option == "idmap",
             "direct_read" => self.extra.direct_read = true,
             "jobs" | "nojobs" => self.jobs = option == "jobs",
+            "idlesync" | "noidlesync" => self.saves_when_idle = option == "idlesync",
             "previous_versions" => self.previous_versions = true,
             "allow_other" => self.extra.allow_other = true,
             "follow" => self.follow = Some(MAX_LAG),

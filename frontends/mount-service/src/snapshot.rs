@@ -126,7 +126,7 @@ async fn open(
 
 /// Reports on the mount of a snapshot or a read replica.
 pub(crate) fn snapshot_reporter(world: &World, mount: &mount::Mount) -> Arc<dyn Reporter> {
-    let monitor = FuseMonitor::new(world, mount);
+    let monitor = FuseMonitor::new(world, mount, None);
     let (world, fs) = (world.clone(), mount.fs());
     reporting::reporter(move || client_report::of_mount(&world, &fs, &monitor))
 }

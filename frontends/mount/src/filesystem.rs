@@ -364,7 +364,7 @@ impl FileSystem for MountedFs {
             return Ok(());
         }
         self.sessions.descriptors.check(ino, handle)?;
-        self.fs().take_writeback_error(ino_in(ino)).map_err(error_out)
+        self.fs().note_close(ino_in(ino)).map_err(error_out)
     }
 
     fn check_handle(&self, ino: Ino, handle: u64) -> Result<()> {

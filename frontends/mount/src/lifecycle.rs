@@ -2,13 +2,14 @@
 //! and unmounting.
 
 use std::{
-    path::Path,
+    path::{Path, PathBuf},
     sync::{Arc, OnceLock},
     time::Duration,
 };
 
 use fs::Fs;
 use fuse::{Ended, ExtraOptions, MountFlags, Options, Session};
+use futures_util::future::BoxFuture;
 use parking_lot::RwLock;
 use tokio::sync::watch;
 use world::{World, background};
@@ -16,7 +17,7 @@ use world::{World, background};
 use crate::kernel_cache::lifetimes::{Expiry, Suspension};
 use crate::{
     advisory_locks::AdvisoryLocks,
-    convert::ino_in,
+    convert::{ino_in, ino_out},
     dirty_pages,
     error::Error,
     filesystem::MountedFs,
@@ -269,15 +270,33 @@ impl Mount {
     /// # Errors
     /// [`fuse::Error::Busy`] without `force`: the mount stays in place, unchanged. After any other
     /// error, such as failed write-back or exceeding `timeout`, the file system is unmounted.
-    #[world::compile_once]
     pub async fn unmount(&self, timeout: Duration, force: bool) -> Result<(), Error> {
+        self.unmount_with(timeout, force, Box::pin(async {})).await
+    }
+
+    /// As [`Mount::unmount`]. Another process's `umount` also waits for `after_close`.
+    ///
+    /// # Errors
+    /// As [`Mount::unmount`].
+    #[world::compile_once]
+    pub async fn unmount_with(
+        &self,
+        timeout: Duration,
+        force: bool,
+        after_close: BoxFuture<'_, ()>,
+    ) -> Result<(), Error> {
         let (world, held_writes) = (&self.mounted.world, &self.mounted.sessions.held_writes);
         let written = world.until(world.clock.now() + timeout, held_writes.wait_for_all()).await;
-        self.unmount_and_close(timeout, force).await?;
+        self.unmount_and_close(timeout, force, after_close).await?;
         written.map_err(|_| fs::Error::Late("the write-back of mapped pages").into())
     }
 
-    async fn unmount_and_close(&self, timeout: Duration, force: bool) -> Result<(), Error> {
+    async fn unmount_and_close(
+        &self,
+        timeout: Duration,
+        force: bool,
+        after_close: BoxFuture<'_, ()>,
+    ) -> Result<(), Error> {
         let teardown = &self.mounted.teardown;
         // This process's own `umount` must not wait for the write-back, which follows it.
         let was_armed = teardown.disarm_if_idle();
@@ -285,6 +304,7 @@ impl Mount {
             // Another process waits in `umount`, and the kernel sends no further requests.
             self.session.stop_notifications().await;
             let closed = self.fs().close().await;
+            after_close.await;
             teardown.disarm();
             self.session.force_unmount(timeout).await?;
             return Ok(closed?);
@@ -372,6 +392,15 @@ impl Mount {
         Arc::clone(&self.mounted.monitor)
     }
 
+    /// A function that returns the path of an unsaved file within the mount, as far as it is known.
+    pub fn unsaved_paths(&self) -> impl Fn(&fs::UnsavedFile) -> PathBuf + Send + Sync + use<> {
+        let (monitor, root) = (self.monitor(), ino_out(self.mounted.root));
+        move |file| {
+            let link = file.name.as_ref().map(|(directory, name)| (ino_out(*directory), &name[..]));
+            monitor.paths.lock().copy_path(root, ino_out(file.ino), link)
+        }
+    }
+
     /// Statistics of the kernel interface.
     #[must_use]
     pub fn stats(&self) -> Stats {
@@ -391,6 +420,12 @@ impl Mount {
         let notifier = &self.invalidator.notifier;
         let kernel = Expiry { world: &mounted.world, notifier, names: &mounted.replies.names };
         mounted.replies.lifetimes.suspend(&kernel, &mounted.lookups, deadline).await
+    }
+
+    /// Whether all changes that the daemon has received are certainly durable.
+    #[must_use]
+    pub fn is_saved(&self) -> bool {
+        self.mounted.sessions.held_writes.is_empty() && self.fs().is_saved(fs::InodeNo::ROOT)
     }
 
     /// Writes the whole mount back, once the result is awaited.

@@ -6,6 +6,9 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
+    ffi::OsStr,
+    os::unix::ffi::OsStrExt as _,
+    path::PathBuf,
     sync::Arc,
 };
 
@@ -145,6 +148,22 @@ impl Paths {
             directories.get(ino).or_else(|| directories.get(self.files.get(ino)?.directory));
         let links = std::iter::successors(first, |link| directories.get(link.directory));
         links.take(MAX_DEPTH).map(|link| link.ino).collect()
+    }
+
+    /// A relative path for a copy of the file `ino`, whose directory and name may be known better than
+    /// here. Where the way to `root` is unknown, the path begins with an inode number.
+    pub(crate) fn copy_path(&mut self, root: Ino, ino: Ino, link: Option<(Ino, &[u8])>) -> PathBuf {
+        let link =
+            link.map(|(directory, name)| Arc::new(Link { ino, directory, name: name.into() }));
+        let directories = &mut self.directories;
+        let parent = |link: &Arc<Link>| directories.get(link.directory).filter(|it| it.ino != root);
+        let links = std::iter::successors(link.or_else(|| self.files.get(ino)), parent);
+        let links: Vec<_> = links.take(MAX_DEPTH).collect();
+        let top = links.last().map_or(ino, |link| link.directory);
+        let mut path = PathBuf::new();
+        path.extend((top != root && top != Ino::ROOT).then(|| format!("inode-{}", top.0)));
+        path.extend(links.iter().rev().map(|link| OsStr::from_bytes(&link.name)));
+        path
     }
 
     /// The path of `ino` from the root of the mount. It starts with `...` if an ancestor is unknown.

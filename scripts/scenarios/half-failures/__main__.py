@@ -40,7 +40,7 @@ def await_problem(cluster: Cluster, fault: Fault) -> Problem:
         return problem["code"] == fault.code and bool(re.search(fault.summary, problem["summary"]))
 
     def is_named() -> bool:
-        seen[:] = cluster.problems()
+        seen[:] = cluster.advice() if fault.is_harmless else cluster.problems()
         return any(map(is_expected, seen))
 
     try:
@@ -50,8 +50,10 @@ def await_problem(cluster: Cluster, fault: Fault) -> Problem:
     return next(filter(is_expected, seen))
 
 
-def check_unhealthy(cluster: Cluster) -> None:
-    if not cluster.problems():
+def check_verdict(cluster: Cluster, fault: Fault) -> None:
+    if fault.is_harmless:
+        cluster.wait_until_healthy()
+    elif not cluster.problems():
         raise CheckFailed("the cluster is called healthy while the fault lasts")
 
 
@@ -68,7 +70,7 @@ def try_fault(cluster: Cluster, name: str, hold_seconds: float) -> None:
         wait_until("health says that no machine may fail", cluster.has_no_margin)
     if fault.is_tolerated:
         while time.monotonic() < began + hold_seconds:
-            check_unhealthy(cluster)
+            check_verdict(cluster, fault)
             time.sleep(1)
         writers.wait_for_progress(10)
     large, small = (writers.longest_pause(size, began) for size in (LARGE_BYTES, SMALL_BYTES))
@@ -79,7 +81,7 @@ def try_fault(cluster: Cluster, name: str, hold_seconds: float) -> None:
         raise CheckFailed(f"{name} may pause a writer for at most {MAX_PAUSE_SECONDS} s")
     for command in COMMANDS.get(name, ()):
         run(command, "host1")
-    check_unhealthy(cluster)
+    check_verdict(cluster, fault)
     if fault.remedy not in problem["remedy"]:
         raise CheckFailed(f"the remedy does not say {fault.remedy!r}: {problem['remedy']}")
     fault.repair(cluster, problem["remedy"])

@@ -23,6 +23,8 @@ class Fault:
     remedy: str
     repair: Callable[[Cluster, str], object]
     is_tolerated: bool = True
+    # `health` gives it only as advice, and the cluster stays healthy.
+    is_harmless: bool = False
     # In seconds.
     named_within: int = 30
 
@@ -158,7 +160,13 @@ def unplugged(client: str) -> Fault:
 
     # A mount counts as silent only after its lease of 30 s.
     return Fault(
-        cause, code="mount_silent", summary=client, remedy="network", repair=repair, named_within=60
+        cause,
+        code="mount_silent",
+        summary=client,
+        remedy="network",
+        repair=repair,
+        is_harmless=True,
+        named_within=60,
     )
 
 

@@ -116,6 +116,9 @@ class Cluster:
     def problems(self) -> list[Problem]:
         return list(json.loads(self.health())["problems"])
 
+    def advice(self) -> list[Problem]:
+        return list(json.loads(self.health())["advice"])
+
     def has_no_margin(self) -> bool:
         margin = json.loads(self.health())["margin"]
         return margin is not None and margin["tolerated_failures"] == 0

@@ -515,7 +515,7 @@ tests:
         exp_alerts:
           - exp_labels: {"instance": "a:/mnt", "state": "serving", "severity": "warning"}
             exp_annotations:
-              summary: "The mount a:/mnt waits, has failed or is silent"
+              summary: "The mount a:/mnt waits or has failed"
               description: "`plumeria doctor` on its machine names the cause and the remedy."
   - interval: 1m
     input_series:

@@ -66,7 +66,7 @@ impl Launcher {
     /// The `plumeria` binary, without arguments.
     pub fn command(&self) -> Command {
         let mut command = Command::new(&self.program);
-        command.envs(self.environment.clone());
+        command.env("XDG_STATE_HOME", self.path("state")).envs(self.environment.clone());
         command
     }
 

@@ -27,7 +27,7 @@ impl Observed {
         let probes = format!("unix:{}", cluster.text("probes"));
         let mut command = cluster.launcher.command();
         command.args(["mount", &cluster.text("data"), &cluster.text("mnt2"), "-o"]);
-        command.arg(format!("{options},http={probes}"));
+        command.arg(format!("{options},noidlesync,http={probes}"));
         let socket = cluster.path("notify");
         let notifications = Notifications::listen(&mut command, &socket, DEADLINE).unwrap();
         cluster.launcher.start("mount", &mut command).unwrap();

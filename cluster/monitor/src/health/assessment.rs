@@ -114,7 +114,7 @@ fn effect(survey: &Survey) -> &'static str {
         "writes fail, and reads work"
     } else if has("blocks_lost") || has("damage_unrepaired") {
         "some files may be unreadable"
-    } else if has("mount_waiting") || has("mount_failed") || has("mount_silent") {
+    } else if has("mount_waiting") || has("mount_failed") {
         "some mounts wait or fail"
     } else if survey.problems.iter().any(|it| it.fault.check().link <= Link::Absence) {
         "at most a short pause; the other servers have all files"

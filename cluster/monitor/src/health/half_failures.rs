@@ -2,7 +2,7 @@
 
 use super::problem::{Problem, degraded};
 use crate::{
-    cluster::{ClusterState, Session},
+    cluster::ClusterState,
     conditions::Conditions,
     finding::{DiskFault, Finding, PathFault},
     format,
@@ -93,15 +93,5 @@ pub(super) fn wait(client: &str, cause: &str, cluster: &str) -> Problem {
             "correct the other problems, and it continues by itself; if there are none, check the \
              network of its machine, and see who holds its locks with `plumeria top {cluster}`"
         ),
-    )
-}
-
-/// A mount that is cut off cannot report that its calls wait.
-pub(super) fn silence(session: &Session) -> Problem {
-    degraded(
-        "mount_silent",
-        format!("the mount {} is cut off, suspended or dead", session.name),
-        "check its machine and the network, and it continues with its unsaved changes; otherwise its \
-         session ends when another client needs it, or by default after 15 minutes",
     )
 }

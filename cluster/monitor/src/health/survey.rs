@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     checks::{Ends, MACHINE_DOWN},
-    cluster::{ClusterState, Server, Volume},
+    cluster::{ClusterState, Server, Session, SessionState, Volume},
     conditions::Conditions,
     event::{Event, Fault},
     format,
@@ -59,6 +59,7 @@ impl Survey {
         };
         let warnings =
             cluster.servers.iter().filter_map(disk).chain(full_volume(cluster, conditions));
+        let warnings = warnings.chain(cluster.sessions.iter().filter_map(silent_mount));
         let hidden: Vec<_> =
             conditions.open.iter().filter_map(|it| survey.hidden(it, conditions)).collect();
         for warning in warnings.chain(conditions.warnings.clone()).chain(hidden) {
@@ -103,8 +104,11 @@ impl Survey {
             }
         }
         for (name, servers) in machines {
-            let is_alive =
-                |it: &&Server| conditions.answers(it) || conditions.clock_refusal(it).is_some();
+            let is_alive = |it: &&Server| {
+                conditions.answers(it)
+                    || conditions.clock_refusal(it).is_some()
+                    || conditions.distant_releases.contains_key(&(it.role, it.node))
+            };
             let is_own = |it: &Entry| it.fault.machine.as_ref() == Some(&name);
             let is_silence =
                 |it: &Entry| ["server_down", "server_unreachable"].contains(&&*it.fault.code);
@@ -162,6 +166,15 @@ impl Survey {
         };
         Some(Warning { receipt: Some(began.receipt()), ..warning })
     }
+}
+
+fn silent_mount(session: &Session) -> Option<Warning> {
+    (session.state == SessionState::Silent && session.role == Role::Mount).then(|| {
+        let summary = format!("the mount {} is suspended, cut off or dead", session.name);
+        let remedy = "if it should be running, check its machine and the network; its session ends when \
+                      another client needs it, or by default after 15 minutes";
+        Warning::new("mount_silent", &session.name, summary, remedy.to_owned())
+    })
 }
 
 fn full_volume(cluster: &ClusterState, conditions: &Conditions) -> Option<Warning> {

@@ -150,10 +150,13 @@ fn empty_coordinators_are_no_network_problem() {
 }
 
 #[test]
-fn silent_mount_may_be_waiting() {
+fn silent_mount_is_no_fault() {
     let (role, state, latest) = (Role::Mount, SessionState::Silent, Default::default());
     let silent = Session { id: 1, role, name: String::new(), state, latest };
-    assert_eq!(judge(|it| it.sessions.push(silent)), (Verdict::Degraded, vec!["mount_silent"]));
+    let cluster = ClusterState { sessions: vec![silent], ..cluster() };
+    let found = crate::Assessment::of(&cluster, &Conditions::default());
+    assert_eq!((found.health.state, found.warnings.len()), (Verdict::Healthy, 0));
+    assert_eq!(found.advice[0].code, "mount_silent");
 }
 
 #[test]
@@ -213,6 +216,21 @@ fn filling_disk_is_a_warning_and_no_problem() {
             (Verdict::Healthy, warnings)
         );
     }
+}
+
+#[test]
+fn server_of_a_distant_release_is_not_called_stopped() {
+    let (mut cluster, mut conditions) = (cluster(), on_machines());
+    (cluster.is_leaderless, cluster.volume) = (true, None);
+    for server in &mut cluster.servers {
+        server.up = false;
+        conditions.distant_releases.insert((server.role, server.node), "4-8".to_owned());
+    }
+    let problems = Health::with_conditions(&cluster, &conditions).problems;
+    assert!(
+        problems.len() > 1 && problems.iter().all(|it| it.remedy.contains("upgrading")),
+        "{problems:?}"
+    );
 }
 
 #[test]

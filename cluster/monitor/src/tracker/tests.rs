@@ -97,7 +97,7 @@ fn flapping_at_any_pace_adds_few_events() {
 #[test]
 fn many_subjects_of_one_code_leave_room_for_others() {
     let mut leader = Leader::default();
-    let mounts: Vec<String> = (0..500).map(|it| format!("mount_silent/{it}")).collect();
+    let mounts: Vec<String> = (0..500).map(|it| format!("mount_waiting/{it}")).collect();
     let seen = mounts.join(" ") + " disk_full/1";
     let changes = [leader.look(&seen), leader.look(&seen)].concat();
     assert_eq!((changes.len(), &*changes[MAX_OPEN_OF_CODE]), (MAX_OPEN_OF_CODE + 1, "+disk_full"));

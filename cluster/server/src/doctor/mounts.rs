@@ -3,10 +3,11 @@
 use std::{path::Path, time::Duration};
 
 use fuse::{KernelVersion, Mounted};
-use monitor::format::time_span;
+use monitor::format::{count, time_span};
 use runtime::{
     control,
     mount_state::{Condition, LostFile, MountState},
+    unsaved::{self, InMemory, RANGES_SUFFIX},
 };
 
 use super::check::Check;
@@ -30,6 +31,8 @@ pub(super) fn checks() -> Vec<Check> {
     let mut checks: Vec<Check> = uncovered.map(|at| placeholder(&mounts[at])).collect();
     mounts.retain(Mounted::is_plumeria);
     checks.extend(mounts.iter().flat_map(|mounted| mount(&mounted.path)));
+    checks.extend(unsaved::sets("").iter().map(unsaved_set));
+    checks.extend(InMemory::all().into_iter().map(unsaved_in_memory));
     if !mounts.is_empty() {
         checks.extend(sync());
         let config = std::fs::read_to_string(UPDATEDB_CONFIG).ok();
@@ -109,6 +112,24 @@ fn lost_file(mountpoint: &Path, file: &LostFile) -> Check {
     } else {
         "check the file"
     })
+}
+
+fn unsaved_set(set: &unsaved::Set) -> Check {
+    let (files, path) = (count(set.files, "file"), set.path.display());
+    Check::ok("unsaved files", format!("{path} has {files} whose changes did not reach the volume"))
+        .warning(format!(
+            "compare each with the file on the mount, copy back what is missing, and delete the \
+             directory; for a NAME{RANGES_SUFFIX}, see \"Unsaved files\" in the guide to mounting"
+        ))
+}
+
+fn unsaved_in_memory(InMemory { pid, files, errno }: InMemory) -> Check {
+    let (files, error) = (count(files, "file"), std::io::Error::from_raw_os_error(errno));
+    let detail = format!("process {pid} has the changes of {files} only in its memory: {error}");
+    Check::ok("unsaved files", detail).error(
+        "make room in a directory that its log names, by default below /var/lib or ~/.local/state; \
+         until then, neither kill the process nor restart the machine",
+    )
 }
 
 fn sync() -> Option<Check> {

@@ -51,6 +51,7 @@ impl Sessions {
         self.descriptors.check_mapped_write(ino, handle)?;
         if self.lost_locks.bars_mapped_write(ino) {
             fs.note_lost_mmap_write();
+            fs.keep_mapped_write(ino_in(ino), offset, bytes);
             self.note_lost_mapped_write(ino);
             return Err(Errno::IO);
         }
@@ -74,6 +75,7 @@ impl Sessions {
         let Err(error) = written else { return Ok(()) };
         write.fs.note_lost_mmap_write();
         if error.errno() == Errno::IO.raw_os_error() {
+            write.fs.keep_mapped_write(ino_in(ino), offset, write.bytes);
             self.note_lost_mapped_write(ino);
         }
         Err(error_out(error))
@@ -96,6 +98,7 @@ impl Sessions {
         }
         if written.is_err() {
             write.fs.note_lost_mmap_write();
+            write.fs.keep_mapped_write(ino_in(write.ino), write.offset, write.bytes);
             self.note_lost_mapped_write(write.ino);
         }
     }

@@ -48,6 +48,9 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: spec.nodeName
+            # The mounts keep the files that they cannot write below this directory of the machine.
+            - name: XDG_STATE_HOME
+              value: {{ $state }}
           {{- include "plumeria.probes" (dict "host" "127.0.0.1" "port" (int .Values.node.probePort)) | nindent 10 }}
           # The default is below /dev, which is the machine's.
           terminationMessagePath: /termination-log

@@ -41,6 +41,7 @@ pub(super) fn all(
         warnings.extend(s3_certificate(row, report));
         warnings.extend(failing_task(&client_name(row), report, conditions));
     }
+    warnings.extend(unsaved_files(sessions));
     let times =
         reported(answers).map(|(server, report)| (conditions.place_of(server), report.time));
     warnings.extend(wrong_clocks(times.collect(), conditions.time as f64));
@@ -130,6 +131,23 @@ fn lost_changes(row: &SessionRow, report: &Report) -> Option<Warning> {
         "run `plumeria doctor` on its machine, which names the files, and check them".to_owned();
     let warning = Warning::new("changes_lost", &row.location, summary, remedy);
     Some(warning.until_acknowledged(format_args!("{count} {}", row.session)))
+}
+
+/// Each mount reports the copies of its whole machine.
+fn unsaved_files(sessions: &[SessionRow]) -> impl Iterator<Item = Warning> {
+    let mut machines = BTreeMap::<&str, u64>::new();
+    for (row, report) in reporting(sessions) {
+        let machine = row.location.split_once(':').map_or(&*row.location, |(host, _)| host);
+        let count = machines.entry(machine).or_default();
+        *count = (*count).max(number(report, &catalog::MOUNT_UNSAVED_FILES).unwrap_or(0.0) as u64);
+    }
+    machines.into_iter().filter(|(_, count)| *count > 0).map(|(machine, count)| {
+        let files = format::count(count, "file");
+        let summary = format!("{machine} keeps {files} whose changes did not reach the volume");
+        let remedy =
+            "run `plumeria doctor` there, which says where they are and how to get them back";
+        Warning::new("unsaved_files", machine, summary, remedy.to_owned()).until_acknowledged(count)
+    })
 }
 
 fn s3_certificate(row: &SessionRow, report: &Report) -> Option<Warning> {
