@@ -22,6 +22,16 @@ world::seeded_bugs! {
             "the snapshot barrier is released before the journal is checkpointed",
             Test("snapshot_has_all_completed_changes")
         ),
+        RenameSkipsClosedFiles(
+            "rename-skips-closed-files",
+            "the rename of a directory is committed before the data of closed files",
+            Test("renamed_directory_has_its_closed_files")
+        ),
+        OnlyDirtyPagesKept(
+            "only-dirty-pages-kept",
+            "a kept copy lacks the data that was written back and not committed",
+            Test("volume_and_kept_copy_together_have_every_write")
+        ),
         KeepOldLoads(
             "keep-old-loads",
             "a load is cached although its lock was revoked during the read",

@@ -134,5 +134,6 @@ fn every_problem_has_a_row() {
     // These rows need network namespaces and loop disks.
     let half_failures = include_str!("../../../scripts/scenarios/half-failures/faults.py");
     tested.extend(half_failures.split("code=\"").skip(1).filter_map(|it| it.split('"').next()));
+    assert!(tested.remove("mount_silent"), "that one is only advice");
     assert_eq!(tested, monitor::Problem::CODES.iter().copied().collect());
 }

@@ -15,6 +15,9 @@ pub struct MountState {
     pub lost_files_total: u64,
     /// The latest of those files, newest first.
     pub lost_files: Vec<LostFile>,
+    /// The daemon's release. Earlier ones than 0.7.0 do not say.
+    #[serde(default)]
+    pub release: String,
     /// The local copies of files that this machine could not write to the cluster.
     #[serde(default)]
     pub unsaved_files: u64,

@@ -33,6 +33,7 @@ pub(super) fn convert(world: &World, status: &mount::Status) -> MountState {
         mount::State::Failed { reason, .. } => Condition::Failed { reason: reason.clone() },
         _ => Condition::Serving,
     };
+    runtime::reporting::VERSION.clone_into(&mut state.release);
     state.failed_descriptors = status.losses.failed_descriptors;
     state.lost_files_total = status.losses.total_files;
     let now = world.clock.wall().seconds;

@@ -4,6 +4,7 @@ use lockservice::Mode;
 
 use crate::fs::Fs;
 use crate::{
+    bug::Bug,
     dir::check_name,
     error::Error,
     journal::state::{INODE_RECORD_BYTES, MAX_UNCOMMITTED_BYTES},
@@ -158,7 +159,9 @@ impl Tx<'_> {
         if written_back.contains(&moved) {
             return Ok(());
         }
-        if self.inode(moved)?.file_type() == Some(FileType::Directory) {
+        if self.inode(moved)?.file_type() == Some(FileType::Directory)
+            && !Bug::RenameSkipsClosedFiles.is_enabled()
+        {
             if !self.may_commit_wait_for_closed_files() {
                 written_back.push(moved);
                 return Err(Need::ClosedFilesWrittenBack.into());

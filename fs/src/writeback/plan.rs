@@ -235,7 +235,7 @@ impl Tx<'_> {
         if !plan.discards.is_empty() {
             cached.stale_past_eof = false;
         }
-        for planned in &plan.runs {
+        for planned in plan.runs.iter().filter(|_| !Bug::OnlyDirtyPagesKept.is_enabled()) {
             self.state.written.add(
                 plan.ino,
                 cached,

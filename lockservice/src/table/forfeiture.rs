@@ -113,13 +113,12 @@ impl<'a> Forfeiture<'a> {
         (!spans.is_empty()).then(|| Forfeited { revision, spans: Vec::from_iter(spans) })
     }
 
-    /// `need` with the locks that it overlaps, if the session may forfeit those too.
+    /// `need` with the locks that it overlaps, as far as the session may forfeit them.
     fn widen(&self, need: Span) -> Span {
-        let (start, end) = (self.table.pieces.overlaps(need))
-            .fold((need.start(), need.end()), |(start, end), (span, _)| {
-                (start.min(span.start()), end.max(span.end()))
-            });
-        Span::new(start, end).filter(|wide| !self.parts_in(*wide).is_empty()).unwrap_or(need)
+        let forfeitable = self.table.live(self.session).and_then(|row| row.forfeitable);
+        let wide =
+            forfeitable.and_then(|it| it.intersection(self.table.pieces.extend_over_pieces(need)));
+        wide.unwrap_or(need)
     }
 
     /// The locks that the client of the session has yet to drop, if there are any.

@@ -46,6 +46,12 @@ impl Pieces {
         })
     }
 
+    /// `need` with all of the pieces that it overlaps.
+    pub(crate) fn extend_over_pieces(&self, need: Span) -> Span {
+        let last = self.map.before(need.end()).map_or(need.end(), |piece| piece.end);
+        span(self.first_at(need.start()), last.max(need.end()))
+    }
+
     /// The start of the piece that contains `name`, or `name`.
     fn first_at(&self, name: Name) -> Name {
         // If a piece starts exactly at `name`, the fallback is also correct.

@@ -227,7 +227,11 @@ async fn deliver(
             Err(status) => wire::Error::from(status).to_string(),
         };
         if std::mem::replace(&mut reachable, false) {
-            tracing::info!(%peer, reason, "Raft stream to a peer is down; reconnecting");
+            if wire::is_of_distant_release(&reason) {
+                tracing::error!(%peer, reason, "a peer's release is too far from this one");
+            } else {
+                tracing::info!(%peer, reason, "Raft stream to a peer is down; reconnecting");
+            }
         }
         world.clock.sleep(RECONNECT_INTERVAL).await;
         if let Some(other) = route.lock().fail_over() {

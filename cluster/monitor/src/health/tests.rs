@@ -157,6 +157,7 @@ fn silent_mount_is_no_fault() {
     let found = crate::Assessment::of(&cluster, &Conditions::default());
     assert_eq!((found.health.state, found.warnings.len()), (Verdict::Healthy, 0));
     assert_eq!(found.advice[0].code, "mount_silent");
+    assert!(crate::tracker::Look::of(&cluster, &Conditions::default(), 0).problems.is_empty());
 }
 
 #[test]
@@ -246,20 +247,6 @@ fn wrong_clock_is_named_for_the_whole_machine_and_never_leads_to_a_recovery() {
         outage.summary.contains("wrong clock") && !outage.remedy.contains("recover"),
         "{outage:?}"
     );
-}
-
-#[test]
-fn silent_mount_is_recorded_but_not_notified() {
-    let mut cluster = cluster();
-    let (role, state, latest) = (Role::Mount, SessionState::Silent, Default::default());
-    cluster.sessions.push(Session { id: 1, role, name: "laptop:/mnt".to_owned(), state, latest });
-    cluster.servers[3].up = false;
-    let look = crate::tracker::Look::of(&cluster, &Conditions::default(), 0);
-    let seen = look
-        .problems
-        .iter()
-        .map(|it| (&*it.problem.as_ref().unwrap().subject, it.is_for_notification()));
-    assert_eq!(seen.collect::<Vec<_>>(), [("block server 11", true), ("laptop:/mnt", false)]);
 }
 
 #[test]

@@ -7,6 +7,7 @@ use monitor::format::{count, time_span};
 use runtime::{
     control,
     mount_state::{Condition, LostFile, MountState},
+    reporting::VERSION,
     unsaved::{self, InMemory, RANGES_SUFFIX},
 };
 
@@ -79,6 +80,16 @@ fn state_checks(path: &Path, state: &MountState) -> Vec<Check> {
         }
         _ => found(path, "serves"),
     }];
+    // The cluster does not know the releases of read replicas and of mounted snapshots.
+    if state.release != VERSION {
+        let release = if state.release.is_empty() { "0.6.0 or earlier" } else { &state.release };
+        let detail =
+            format!("{}: its daemon is of release {release}, not {VERSION}", path.display());
+        checks.push(Check::ok("releases", detail).warning(
+            "run `plumeria reload` on it; if it is more than one release behind the servers, they \
+             refuse it for good, so unmount it and mount again",
+        ));
+    }
     if let Some(reads) = state.read_path
         && let Some(notice) = reads.notice()
     {
@@ -164,10 +175,17 @@ mod tests {
     }
 
     #[test]
+    fn mount_of_another_release_is_named() {
+        let checks = state_checks(Path::new("/mnt"), &MountState::default());
+        assert!(checks.iter().any(|it| it.name == "releases" && it.level == Level::Warning));
+    }
+
+    #[test]
     fn lost_file_is_reported_for_a_week_or_while_it_is_open() {
         let is_reported = |(days, is_open): (u64, bool)| {
             let (mut state, mut file) = (MountState::default(), LostFile::default());
             (file.seconds_ago, file.is_open) = (days * 86_400, is_open);
+            state.release = VERSION.to_owned();
             (state.lost_files, state.lost_files_total) = (vec![file], 1);
             state_checks(Path::new("/mnt"), &state).iter().any(|it| it.level == Level::Warning)
         };

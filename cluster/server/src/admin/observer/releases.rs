@@ -36,8 +36,12 @@ fn older(processes: Vec<(&str, String)>) -> Vec<Warning> {
         let numbers: Vec<u64> = release.split('.').map_while(|it| it.parse().ok()).collect();
         releases.entry((numbers, release)).or_default().insert(name);
     }
-    let newest = releases.pop_last().map_or("", |((_, release), _)| release);
-    let describe = |((_, release), names): ((_, &str), BTreeSet<String>)| {
+    let Some(((newest_numbers, newest), _)) = releases.pop_last() else { return Vec::new() };
+    let describe = |((numbers, release), names): ((Vec<u64>, &str), BTreeSet<String>)| {
+        let is_distant = matches!(
+            (&numbers[..], &newest_numbers[..]),
+            ([0, own, ..], [0, newest, ..]) if own + 1 < *newest
+        );
         let release = if release.is_empty() {
             "an earlier release".to_owned()
         } else {
@@ -45,8 +49,13 @@ fn older(processes: Vec<(&str, String)>) -> Vec<Warning> {
         };
         let summary =
             format!("{release}, not {newest}, runs in {}", Vec::from_iter(names).join(", "));
-        let remedy = "finish the upgrade, for which some features wait: install the package, then run \
-                      `systemctl restart plumeria` on one server at a time, and `plumeria reload` for each mount";
+        let remedy = if is_distant {
+            "upgrade these first, to the release that the servers run now: servers of the newest \
+             release refuse them, and a refused mount loses its unsaved changes"
+        } else {
+            "finish the upgrade, for which some features wait: install the package, then run \
+             `systemctl restart plumeria` on one server at a time, and `plumeria reload` for each mount"
+        };
         Warning::new("mixed_releases", &release, summary, remedy.to_owned())
     };
     releases.into_iter().map(describe).collect()
@@ -68,6 +77,8 @@ mod tests {
                 "release 0.9.0, not 0.10.0, runs in b, d"
             ]
         );
+        let distant = older(vec![("0.5.0", "a".to_owned()), ("0.7.0", "b".to_owned())]);
+        assert!(distant[0].remedy.contains("first") && !advice[1].remedy.contains("first"));
         assert_eq!(older(vec![("0.6.0", "a".to_owned()), ("0.6.0", "b".to_owned())]), []);
     }
 }
