@@ -238,7 +238,7 @@ impl State {
         self.journal.update_ledger(|ledger| ledger.update_charge(cached));
         self.writeback.dequeue(cached);
         self.cache.update_pages(ino, FilePages::clear);
-        self.written.truncate(ino, 0);
+        self.written.remove(ino);
     }
 
     /// Whether this mount's use of `ino` rules out forwarded appends. A mapping changes the

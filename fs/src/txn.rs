@@ -199,6 +199,11 @@ impl<'a> Tx<'a> {
             self.used_locks.pop();
             return Ok(outcome?);
         }
+        if let Some(ino) = InodeNo::of_lock(name).filter(|_| mode == Mode::Exclusive)
+            && self.state.cache.inode(ino).is_none_or(|cached| !cached.is_regular())
+        {
+            self.state.prefetch.taken_directories.on_request(ino, self.ctx.world.clock.now());
+        }
         Err(match self.entry_of(name) {
             Some(found) => Need::Entry(found, mode).into(),
             None => Need::Lock(name, mode).into(),

@@ -131,7 +131,11 @@ async fn force(world: &World, mounted: &Mounted, deadline: Instant) -> Outcome {
     let daemon = control::daemon(&mounted.path, probe_timeout);
     let (pid, may_have_changes) = (daemon_pid(mounted, &daemon), !is_read_only(mounted));
     let may_report = may_have_changes && matches!(daemon, Ok(_) | Err(control::Error::Denied));
-    let watch = if may_report { Watch::begin(world, mounted, probe_timeout).await } else { None };
+    let watch = if may_report {
+        Watch::begin(world, mounted, left().max(probe_timeout)).await
+    } else {
+        None
+    };
     abort_and_detach(mounted)?;
     let _progress = show_wait(mounted, left());
     let is_saved = match watch {

@@ -29,7 +29,11 @@ fn real_time_lost_session_leaves_private_copies() {
     let script = r#"
         cp source mnt/dir/large; $P sync mnt; $P mount data mnt2 --detach -o noidlesync
         as 1001 cp source 'mnt2/dir/secret name'
-        printf changed | dd of=mnt2/dir/large bs=4096 seek=100 conv=notrunc status=none
+        edit() {
+            printf changed | dd of=$1 bs=4096 seek=100 conv=notrunc status=none
+            truncate -s 1M $1; truncate -s 2M $1; echo tail >> $1
+        }
+        edit mnt2/dir/large
         lose
         await shows "state/plumeria/unsaved/1001/.* has 1 file" $P doctor data
         await shows 'keeps 2 files' $P health data
@@ -42,8 +46,12 @@ fn real_time_lost_session_leaves_private_copies() {
         fails_with denied as 1002 ls state/plumeria/unsaved/1001
         fails_with denied as 1001 ls state/plumeria/unsaved/0
         ranges=$(echo state/plumeria/unsaved/0/*/dir/large.unsaved-ranges)
-        test "$(ls $ranges | xargs) $(head -c 7 $ranges/409600) $(<$ranges/size)" = '409600 size changed 3000000'
-        cmp -i 7:409607 -n 4089 $ranges/409600 source; cmp source mnt/dir/large
+        cmp source mnt/dir/large; test $(<$ranges/inode) = $(stat -c %i mnt/dir/large)
+        cp source restored; truncate -s $(<$ranges/least-size) restored
+        for range in $ranges/[0-9]*; do
+            dd if=$range of=restored seek=${range##*/} oflag=seek_bytes conv=notrunc status=none
+        done
+        truncate -s $(<$ranges/size) restored; cp source expected; edit expected; cmp expected restored
 
         as 1001 rm -r $set; rm -r state/plumeria/unsaved/0/*
         await hides 'keeps . file' $P health data
@@ -90,4 +98,26 @@ fn real_time_copies_stay_in_memory_while_the_local_disks_are_full() {
     "#;
     let cluster = start();
     sh(&cluster, in_namespace(&cluster, &format!("{HELPERS}{script}")));
+}
+
+#[test]
+fn forced_unmount_saves_the_stores_of_a_live_mapping() {
+    let script = r#"
+        for command in 'kill -TERM $daemon' '$P umount --force mnt2'; do
+            head -c 4096 /dev/zero > mnt/file; rm -f stored
+            $P mount data mnt2 --detach; daemon=$(cat data/run/mount-mnt2.pid)
+            python3 -c "if True:
+                import mmap, time
+                file = open('mnt2/file', 'r+b')
+                pages = mmap.mmap(file.fileno(), 0)
+                pages[:6] = b'mapped'
+                open('stored', 'w')
+                time.sleep(600)" > /dev/null 2>&1 &
+            await test -e stored; eval "$command"; await test ! -e /proc/$daemon/exe; kill $!
+            test "$(head -c 6 mnt/file)" = mapped
+        done
+    "#;
+    let cluster = Cluster::new();
+    cluster.start(&[]);
+    sh(&cluster, script);
 }

@@ -103,7 +103,7 @@ pub(crate) async fn supervise(
 }
 
 /// The block servers may be unreachable too, so the mount holds the pages that it cannot write at once.
-async fn drop_dirty_pages(mounted: &MountedFs, invalidator: &Invalidator) {
+pub(crate) async fn drop_dirty_pages(mounted: &MountedFs, invalidator: &Invalidator) {
     let fs = mounted.fs();
     let mut files = mounted.lookups.open_files();
     files.retain(|ino| fs.may_have_dirty_mappings(ino_in(*ino)));

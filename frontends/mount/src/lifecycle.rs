@@ -11,7 +11,7 @@ use fs::Fs;
 use fuse::{Ended, ExtraOptions, MountFlags, Options, Session};
 use futures_util::future::BoxFuture;
 use parking_lot::RwLock;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use world::{World, background};
 
 use crate::kernel_cache::lifetimes::{Expiry, Suspension};
@@ -44,6 +44,8 @@ use world::Time;
 
 /// An invalidation can only be blocked by a request, so it gets this much longer than a request.
 const INVALIDATE_MARGIN: Duration = Duration::from_secs(60);
+/// How long an unmount waits for the kernel to send the modified pages of mappings.
+const COLLECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A file system mounted in the kernel. Dropping it unmounts, but does not close the file system.
 pub struct Mount {
@@ -286,6 +288,9 @@ impl Mount {
         after_close: BoxFuture<'_, ()>,
     ) -> Result<(), Error> {
         let (world, held_writes) = (&self.mounted.world, &self.mounted.sessions.held_writes);
+        if force && self.session.is_connected() {
+            self.collect_mapped_pages().await;
+        }
         let written = world.until(world.clock.now() + timeout, held_writes.wait_for_all()).await;
         self.unmount_and_close(timeout, force, after_close).await?;
         written.map_err(|_| fs::Error::Late("the write-back of mapped pages").into())
@@ -326,6 +331,20 @@ impl Mount {
         let closed = self.fs().close().await;
         ended?;
         Ok(closed?)
+    }
+
+    /// Makes the kernel send the pages that programs have changed through mappings. It would drop them
+    /// with the connection.
+    pub async fn collect_mapped_pages(&self) {
+        let mounted = Arc::clone(&self.mounted);
+        let invalidator = Arc::clone(&self.invalidator);
+        let world = &self.mounted.world;
+        let (running, ended) = oneshot::channel::<()>();
+        world.spawn("collect mapped pages", async move {
+            dirty_pages::drop_dirty_pages(&mounted, &invalidator).await;
+            drop(running);
+        });
+        let _ = world.until(world.clock.now() + COLLECT_TIMEOUT, ended).await;
     }
 
     /// Aborts the kernel's connection. All pending requests fail at once.

@@ -211,7 +211,9 @@ impl Tx<'_> {
             state.cache.dirty_last_page(ino);
         }
         state.cache.update_pages(ino, |pages| pages.truncate(size));
-        state.written.truncate(ino, size);
+        if state.cache.inode(ino).is_some_and(|cached| size < cached.size) {
+            state.written.truncate(ino, size, state.journal.last_change());
+        }
         state.journal_receipts(ino, |offset| offset >= size);
         let Some(cached) = state.cache.inode_mut(ino) else { return Ok(()) };
         cached.stale_past_eof |= shrinks && cached.inode.extents().next().is_some();

@@ -57,7 +57,15 @@ impl Fs {
         let (uid, size) = known.unwrap_or((0, 0));
         let size = size.max(offset + bytes.len() as u64);
         let pieces = vec![(offset, bytes)];
-        keeper.keep_late_pages(UnsavedFile { ino, name: None, uid, size, is_whole: false, pieces });
+        keeper.keep_late_pages(UnsavedFile {
+            ino,
+            name: None,
+            uid,
+            size,
+            least_size: size,
+            is_whole: false,
+            pieces,
+        });
     }
 
     /// Opens the files that are open on `previous`, which has failed.

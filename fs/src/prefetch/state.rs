@@ -2,6 +2,7 @@
 
 mod debt;
 pub(crate) mod random_reads;
+mod taken_directories;
 mod upgrades;
 
 use std::{collections::BTreeSet, time::Duration};
@@ -30,6 +31,7 @@ pub(crate) struct Prefetch {
     pub open_file_locks: LockMisses,
     /// The exclusive locks that a walk has taken in batches.
     pub upgrades: Upgrades,
+    pub taken_directories: taken_directories::TakenDirectories,
     /// Inodes and directory pages that were not cached.
     pub metadata: MissTracker,
     /// Small files whose data was not cached.

@@ -5,11 +5,14 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use lockservice::{Mode, Name, Span};
+use world::Time;
 
 use crate::{
+    cache::state::entry::CachedInode,
     error::Error,
-    layout::{geometry::InodeNo, span::covering_spans},
+    layout::{geometry::InodeNo, inode::FileType, span::covering_spans},
     prefetch::{Gaps, Prefetcher, locks_of, may_prefetch_locks, state::MAX_PREFETCH_INODES},
+    timing::RELEASE_BARRIER_AFTER,
 };
 
 /// The clerk compares each new revocation with all that are running.
@@ -56,10 +59,12 @@ impl Prefetcher {
         Ok(())
     }
 
-    /// Keeps only shared the exclusive locks that came with others and are unused, for as long as the
-    /// mount is idle. A silent session can forfeit a shared lock, and the caches stay valid.
+    /// Keeps only shared the exclusive locks that came with others and are unused, and those of taken
+    /// directories, for as long as the mount is idle. A silent session can forfeit a shared lock, and the
+    /// caches stay valid.
     pub(crate) async fn downgrade_extra_locks(&self) {
         let last_change = self.ctx.state.lock().last_change;
+        self.add_taken_directories(last_change);
         let next = || {
             let mut state = self.ctx.state.lock();
             let limit =
@@ -74,6 +79,19 @@ impl Prefetcher {
             });
             // After an error the locks merely stay.
             join_all(spans.flatten().map(|span| self.ctx.locks.downgrade(span))).await;
+        }
+    }
+
+    fn add_taken_directories(&self, last_change: Time) {
+        let now = self.ctx.world.clock.now();
+        let state = &mut *self.ctx.state.lock();
+        let is_long_idle = now.since(last_change) >= RELEASE_BARRIER_AFTER;
+        let mut inos = state.prefetch.taken_directories.take(is_long_idle, now);
+        // Only a session that outlasts its lease gains from the checkpoint.
+        if self.ctx.outage.timeout().is_some() && self.ctx.config.saves_when_idle {
+            let is_directory = |it: &CachedInode| it.inode.file_type() == Some(FileType::Directory);
+            inos.retain(|ino| state.cache.inode(*ino).is_none_or(is_directory));
+            state.prefetch.upgrades.add_extra(&inos);
         }
     }
 

@@ -27,6 +27,9 @@ pub struct UnsavedFile {
     pub uid: u32,
     /// The file's size.
     pub size: u64,
+    /// The file has zeros from this size on, outside `pieces`. It is below `size` if an unsaved truncation
+    /// has made the file shorter for a while.
+    pub least_size: u64,
     /// Whether the file has only zeros outside `pieces`.
     pub is_whole: bool,
     /// Bytes with their offsets. A later piece replaces an earlier one, and the rest of a piece's last
@@ -62,6 +65,8 @@ struct WrittenFile {
     uid: u32,
     size: u64,
     runs: Vec<WrittenRun>,
+    /// The truncations that are not committed: the journal's last change before each, and the new size.
+    truncations: Vec<(u64, u64)>,
 }
 
 struct WrittenRun {
@@ -98,23 +103,28 @@ impl WrittenData {
         self.files.retain(|_, file| {
             let durable = file.runs.extract_if(.., |run| run.after_change < committed);
             self.bytes -= durable.map(|run| run.bytes.len() as u64).sum::<u64>();
-            !file.runs.is_empty()
+            file.truncations.retain(|(after_change, _)| *after_change >= committed);
+            !file.runs.is_empty() || !file.truncations.is_empty()
         });
     }
 
-    /// Drops the bytes of `ino` from `size` on.
-    pub(crate) fn truncate(&mut self, ino: InodeNo, size: u64) {
-        let Some(file) = self.files.get_mut(&ino) else { return };
+    pub(crate) fn remove(&mut self, ino: InodeNo) {
+        let runs = self.files.remove(&ino).into_iter().flat_map(|file| file.runs);
+        self.bytes -= runs.map(|run| run.bytes.len() as u64).sum::<u64>();
+    }
+
+    /// Records that `ino` has shrunk to `size`.
+    pub(crate) fn truncate(&mut self, ino: InodeNo, size: u64, after_change: u64) {
+        let file = self.files.entry(ino).or_default();
         file.size = size;
+        file.truncations.retain(|(_, earlier)| *earlier < size);
+        file.truncations.push((after_change, size));
         file.runs.retain_mut(|run| {
             let kept = size.saturating_sub(run.offset).min(run.bytes.len() as u64);
             self.bytes -= run.bytes.len() as u64 - kept;
             run.bytes.truncate(kept as usize);
             run.offset < size
         });
-        if file.runs.is_empty() {
-            self.files.remove(&ino);
-        }
     }
 }
 
@@ -143,10 +153,19 @@ impl State {
         let runs = written.into_iter().flat_map(|file| &file.runs);
         let mut pieces: Vec<_> = runs.map(|run| (run.offset, run.bytes.clone())).collect();
         let covered = pages_of(&pieces);
+        let cut = written.and_then(|file| file.truncations.first()).map_or(u64::MAX, |it| it.1);
         let Some(cached) = self.cache.inode_mut(ino) else {
-            let WrittenFile { uid, size, .. } = *written?;
+            let WrittenFile { uid, size, .. } = *written.filter(|_| !pieces.is_empty())?;
             let is_whole = covered.gaps(&(0..size.div_ceil(PAGE))).next().is_none();
-            return Some(UnsavedFile { ino, name: None, uid, size, is_whole, pieces });
+            return Some(UnsavedFile {
+                ino,
+                name: None,
+                uid,
+                size,
+                least_size: cut.min(size),
+                is_whole,
+                pieces,
+            });
         };
         if cached.inode.links == 0 || pieces.is_empty() && cached.data.dirty_bytes() == 0 {
             return None;
@@ -164,6 +183,7 @@ impl State {
             name: None,
             uid: cached.inode.uid,
             size: cached.size,
+            least_size: cut.min(cached.size),
             is_whole,
             pieces,
         })

@@ -186,8 +186,23 @@ async fn idle_mount_has_no_exclusive_lock_of_a_file_that_it_has_not_changed() {
         assert!(files.iter().filter(is_exclusive).count() > 10);
         volume.world.clock.sleep(5 * SECOND / 2).await;
         assert_eq!(files.iter().filter(is_exclusive).count(), 0, "removes: {removes}");
-        assert!(is_exclusive(&&mine));
     }
+}
+
+#[virtual_time]
+#[test]
+async fn changed_directory_is_given_back_unless_it_is_in_use() {
+    let volume = Volume::new().await;
+    let (creator, mount) = (volume.mount().await, volume.mount().await);
+    let dir = creator.dir(ROOT, "dir").await;
+    mount.fs.set_outage_timeout(900 * SECOND);
+    let mut are_exclusive = Vec::new();
+    for (number, pause) in [3, 3, 3, 12, 12].into_iter().enumerate() {
+        mount.file(dir, &number.to_string(), b"text").await;
+        volume.world.clock.sleep(pause * SECOND).await;
+        are_exclusive.push(mount.clerk.held(dir.lock(), Mode::Exclusive).is_some());
+    }
+    assert_eq!(are_exclusive, [false, true, true, false, false]);
 }
 
 #[derive(Default)]
@@ -216,6 +231,7 @@ impl Copies {
             if copy.is_whole {
                 bytes.clear();
             }
+            bytes.truncate(copy.least_size as usize);
             bytes.resize(copy.size as usize, 0);
             copy.ranges().iter().for_each(|it| bytes[it.start as usize..it.end as usize].fill(0));
             for (at, piece) in &copy.pieces {
@@ -246,14 +262,11 @@ async fn volume_and_kept_copy_together_have_every_write() {
                 2 => {
                     let size = SetAttributes { size: Some(at as u64), ..SetAttributes::default() };
                     mount.fs.setattr(ino, size).await.unwrap();
-                    // Ranges cannot say that a file was shorter for a while.
-                    if limit > 1 << 20 {
-                        mount.fs.sync_metadata().await.unwrap();
-                    }
                     expected.resize(at, 0);
                 }
                 _ => {}
             }
+            let at = at + rng.below(limit / 10) as usize;
             let bytes = content(step, 1 + rng.below(limit / 10) as usize);
             mount.fs.write(ino, at as u64, bytes.clone().into()).await.unwrap();
             expected.resize(expected.len().max(at + bytes.len()), 0);

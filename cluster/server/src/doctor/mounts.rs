@@ -129,8 +129,8 @@ fn unsaved_set(set: &unsaved::Set) -> Check {
     let (files, path) = (count(set.files, "file"), set.path.display());
     Check::ok("unsaved files", format!("{path} has {files} whose changes did not reach the volume"))
         .warning(format!(
-            "compare each with the file on the mount, copy back what is missing, and delete the \
-             directory; for a NAME{RANGES_SUFFIX}, see \"Unsaved files\" in the guide to mounting"
+            "compare each with the file on the mount, copy back the missing ones with plain `cp`, \
+             and delete the directory; for a NAME{RANGES_SUFFIX}, see \"Unsaved files\" in the guide to mounting"
         ))
 }
 

@@ -75,6 +75,8 @@ impl Watchers {
     pub(crate) async fn add(&mut self, world: &World, mount: &Mount, command: Channel) {
         self.0.retain(|(watcher, _)| watcher.strong_count() > 0);
         let has_loss = Box::new(mount.loss_check());
+        // The command may abort the connection next.
+        mount.collect_mapped_pages().await;
         let watcher = Arc::new(Watcher { command, has_loss });
         let task = world.spawn("write-back for umount", {
             let (world, watcher) = (world.clone(), Arc::clone(&watcher));

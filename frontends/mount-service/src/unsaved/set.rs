@@ -132,8 +132,8 @@ fn write_copy(set: &Path, Kept { path, file }: &Kept) -> io::Result<()> {
     write_file(&set.join(format!("inode-{}", file.ino.0)), file)
 }
 
-/// Writes `file` whole, or as a directory with one file for each range, named by its offset, and one
-/// with the size. Leaves nothing of it after an error.
+/// Writes `file` whole, or as a directory with one file for each range, named by its offset.
+/// Leaves nothing of it after an error.
 fn write_file(path: &Path, file: &UnsavedFile) -> io::Result<()> {
     let mut directories = DirBuilder::new();
     path.parent()
@@ -154,13 +154,17 @@ fn write_file(path: &Path, file: &UnsavedFile) -> io::Result<()> {
     let written = ranges.iter().zip(&pieces).try_for_each(|(range, pieces)| {
         write_range(&directory.join(range.start.to_string()), range, pieces)
     });
-    let written = written.and_then(|()| write_size(&directory, file));
+    let written = written.and_then(|()| write_numbers(&directory, file));
     written.inspect_err(|_| drop(fs::remove_dir_all(&directory)))
 }
 
-fn write_size(ranges: &Path, file: &UnsavedFile) -> io::Result<()> {
-    let text = format!("{}\n", file.size);
-    write_range(&ranges.join("size"), &(0..text.len() as u64), &[(0, text.into())])
+/// Writes what a user needs to find the live file, and to give it its sizes.
+fn write_numbers(ranges: &Path, file: &UnsavedFile) -> io::Result<()> {
+    let numbers = [("inode", file.ino.0), ("least-size", file.least_size), ("size", file.size)];
+    numbers.into_iter().try_for_each(|(name, number)| {
+        let text = format!("{number}\n");
+        write_range(&ranges.join(name), &(0..text.len() as u64), &[(0, text.into())])
+    })
 }
 
 /// Creates a file with the bytes `range`, in which all `pieces` begin.
@@ -179,7 +183,8 @@ mod tests {
     fn copy(path: &str, ino: u64, is_whole: bool, pieces: &[(u64, &'static str)]) -> Kept {
         let pieces = pieces.iter().map(|(at, text)| (*at, text.as_bytes().into())).collect();
         let (ino, uid) = (::fs::InodeNo(ino), geteuid().as_raw());
-        let file = UnsavedFile { ino, name: None, uid, size: 8195, is_whole, pieces };
+        let file =
+            UnsavedFile { ino, name: None, uid, size: 8195, least_size: 7, is_whole, pieces };
         Kept { path: path.into(), file }
     }
 
@@ -203,6 +208,7 @@ mod tests {
                 ("dir/part.unsaved-ranges/0", "start", 4096),
                 ("dir/part.unsaved-ranges/8192", "end", 3),
                 ("dir/part.unsaved-ranges/size", "8195\n", 5),
+                ("dir/part.unsaved-ranges/least-size", "7\n", 2),
                 ("inode-4", "twin", 8195),
                 ("inode-5", "dots", 8195),
                 ("inode-6.unsaved-ranges/0", "long", 4096),

@@ -305,6 +305,7 @@ fn apply(copy: &UnsavedFile, bytes: &mut Vec<u8>) {
     if copy.is_whole {
         bytes.clear();
     }
+    bytes.truncate(copy.least_size as usize);
     bytes.resize(copy.size as usize, 0);
     for (offset, piece) in &copy.pieces {
         bytes[*offset as usize..][..piece.len()].copy_from_slice(piece);
