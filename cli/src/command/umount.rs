@@ -129,7 +129,8 @@ async fn force(world: &World, mounted: &Mounted, deadline: Instant) -> Outcome {
     let left = || deadline.saturating_duration_since(Instant::now());
     let probe_timeout = left().min(FORCE_PROBE_TIMEOUT);
     let daemon = control::daemon(&mounted.path, probe_timeout);
-    let (pid, may_have_changes) = (daemon_pid(mounted, &daemon), !is_read_only(mounted));
+    let pid = daemon_pid(mounted, &daemon);
+    let may_have_changes = !is_read_only(mounted);
     let may_report = may_have_changes && matches!(daemon, Ok(_) | Err(control::Error::Denied));
     let watch = if may_report {
         Watch::begin(world, mounted, left().max(probe_timeout)).await
@@ -165,7 +166,8 @@ fn show_wait(mounted: &Mounted, timeout: Duration) -> mpsc::Sender<()> {
     let path = mounted.path.clone();
     std::thread::spawn(move || {
         if ended.recv_timeout(QUIET_WAIT) == Err(mpsc::RecvTimeoutError::Timeout) {
-            let (shown, limit) = (path.display(), output::seconds(timeout));
+            let shown = path.display();
+            let limit = output::seconds(timeout);
             output::notice(&format!(
                 "waiting up to {limit} until the changes of {shown} are saved"
             ));

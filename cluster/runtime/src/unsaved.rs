@@ -80,7 +80,9 @@ fn subdirectories(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 }
 
 fn count_files(set: &Path) -> u64 {
-    let (mut pending, mut files, mut left) = (vec![set.to_owned()], 0, MAX_COUNTED_ENTRIES);
+    let mut pending = vec![set.to_owned()];
+    let mut files = 0;
+    let mut left = MAX_COUNTED_ENTRIES;
     while let Some(directory) = pending.pop().filter(|_| left > 0) {
         for (path, is_directory) in entries(&directory).take(left) {
             left -= 1;
@@ -121,10 +123,11 @@ impl InMemory {
     pub fn all() -> Vec<Self> {
         let parse = |line: &str| {
             let mut words = line.split_once(&format!(" @{SOCKET_PREFIX}"))?.1.split('/');
-            let (pid, files) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
+            let pid = words.next()?.parse().ok()?;
+            let files = words.next()?.parse().ok()?;
             Some(Self { pid, files, errno: words.next()?.parse().ok()? })
         };
-        let table = fs::read("/proc/net/unix").unwrap_or_default();
+        let table = fs::read(world::procfs::path("net/unix")).unwrap_or_default();
         String::from_utf8_lossy(&table).lines().filter_map(parse).collect()
     }
 }

@@ -143,7 +143,8 @@ impl<'a> Cluster<'a> {
         let pid_name = format!("mount-{name}");
         let _ = fs::remove_file(self.scratch.process_file(&pid_name, "pid"));
         // An early write-back would hide a missing sync.
-        let (data, point) = (self.scratch.data(), self.scratch.path(name));
+        let data = self.scratch.data();
+        let point = self.scratch.path(name);
         self.plumeria("mount", &[&data, &point, &"--detach", &"-onoidlesync"])?;
         let daemon = self.process(&pid_name)?;
         self.children.adopt(daemon);

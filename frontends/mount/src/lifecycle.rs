@@ -413,7 +413,8 @@ impl Mount {
 
     /// A function that returns the path of an unsaved file within the mount, as far as it is known.
     pub fn unsaved_paths(&self) -> impl Fn(&fs::UnsavedFile) -> PathBuf + Send + Sync + use<> {
-        let (monitor, root) = (self.monitor(), ino_out(self.mounted.root));
+        let monitor = self.monitor();
+        let root = ino_out(self.mounted.root);
         move |file| {
             let link = file.name.as_ref().map(|(directory, name)| (ino_out(*directory), &name[..]));
             monitor.paths.lock().copy_path(root, ino_out(file.ino), link)

@@ -181,7 +181,8 @@ impl Tx<'_> {
 
     /// A job that has claimed a file may itself wait for the commit, and the record has limited space.
     fn may_commit_wait_for_closed_files(&self) -> bool {
-        let (state, mut bytes) = (&*self.state, self.state.journal.uncommitted_bytes());
+        let state = &*self.state;
+        let mut bytes = self.state.journal.uncommitted_bytes();
         state.closed_files().all(|ino| {
             let cached = &state.cache[ino];
             bytes += if cached.changed { 0 } else { INODE_RECORD_BYTES };

@@ -63,7 +63,8 @@ impl Writeback {
     /// other files.
     async fn inline_wanted(&self, files: Vec<InodeNo>, limit: u64) -> Vec<InodeNo> {
         let (candidates, mut others): (Vec<_>, Vec<_>) = {
-            let (state, are_few) = (self.ctx.state.lock(), files.len() <= MAX_UNUSED_INLINE_FILES);
+            let state = self.ctx.state.lock();
+            let are_few = files.len() <= MAX_UNUSED_INLINE_FILES;
             let is_in_use = |ino| state.open_files.is_open(ino) || state.journal.waits_for(ino);
             files.into_iter().partition(|ino| are_few || is_in_use(*ino))
         };

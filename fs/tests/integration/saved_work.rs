@@ -47,7 +47,8 @@ async fn idle_mount_has_saved_its_files_within_two_seconds() {
     let sets = [vec![100], vec![100_000, 3 << 20, 0, 1], vec![5000; 300]];
     for (sizes, phase) in sets.iter().flat_map(|it| [1, 499, 999].map(|phase| (it, phase))) {
         let volume = Volume::new().await;
-        let (mount, clock) = (volume.mount().await, &volume.world.clock);
+        let mount = volume.mount().await;
+        let clock = &volume.world.clock;
         clock.sleep(Duration::from_millis(phase)).await;
         write_files(&mount, ROOT, sizes).await;
         clock.sleep(3 * SECOND / 2).await;
@@ -59,7 +60,8 @@ async fn idle_mount_has_saved_its_files_within_two_seconds() {
 #[test]
 async fn small_save_takes_one_write_and_a_busy_mount_none() {
     let volume = Volume::new().await;
-    let (mount, clock) = (volume.mount().await, &volume.world.clock);
+    let mount = volume.mount().await;
+    let clock = &volume.world.clock;
     mount.fs.fsync(mount.file(ROOT, "first", b"text").await).await.unwrap();
     let before = mount.disk.traffic();
     for number in 0..4 {
@@ -92,7 +94,8 @@ async fn small_files_do_not_wait_for_a_large_one() {
 #[test]
 async fn idle_mount_holds_no_lock_that_a_snapshot_needs() {
     let volume = Volume::new().await;
-    let (mount, clock) = (volume.mount().await, &volume.world.clock);
+    let mount = volume.mount().await;
+    let clock = &volume.world.clock;
     let locks = [geometry::LOCK_BARRIER, geometry::LOCK_BEFORE_BARRIER, geometry::LOCK_UNCHANGED];
     let held = || locks.map(|name| mount.clerk.held(name, Mode::Shared).is_some());
     for name in ["one", "two"] {
@@ -108,12 +111,15 @@ async fn idle_mount_holds_no_lock_that_a_snapshot_needs() {
 #[test]
 async fn renamed_directory_has_its_closed_files() {
     for seed in 0..24 {
-        let (volume, mut rng) = (Volume::new().await, Rng::new(seed));
-        let (mount, other) = (volume.mount().await, volume.mount().await);
+        let volume = Volume::new().await;
+        let mut rng = Rng::new(seed);
+        let mount = volume.mount().await;
+        let other = volume.mount().await;
         let count = if seed == 0 { 8000 } else { [1, 5, 300][rng.below(3) as usize] };
         let largest = if count > 5 { 9000 } else { 5 << 20 };
         let sizes = Vec::from_iter((0..count).map(|_| 1 + rng.below(largest) as usize));
-        let (attempt, spare) = (mount.dir(ROOT, "attempt").await, mount.dir(ROOT, "spare").await);
+        let attempt = mount.dir(ROOT, "attempt").await;
+        let spare = mount.dir(ROOT, "spare").await;
         let part = mount.dir(attempt, "part").await;
         write_files(&mount, part, &sizes).await;
         // A reader keeps one of the files open.
@@ -164,7 +170,8 @@ async fn idle_mount_has_no_exclusive_lock_of_a_file_that_it_has_not_changed() {
     for removes in [true, false] {
         let volume = Volume::new().await;
         let creator = volume.mount().await;
-        let (mine, theirs) = (creator.dir(ROOT, "mine").await, creator.dir(ROOT, "theirs").await);
+        let mine = creator.dir(ROOT, "mine").await;
+        let theirs = creator.dir(ROOT, "theirs").await;
         let mut files = vec![ROOT, theirs];
         for number in 0..2000 {
             creator.file(mine, &number.to_string(), b"").await;
@@ -193,7 +200,8 @@ async fn idle_mount_has_no_exclusive_lock_of_a_file_that_it_has_not_changed() {
 #[test]
 async fn changed_directory_is_given_back_unless_it_is_in_use() {
     let volume = Volume::new().await;
-    let (creator, mount) = (volume.mount().await, volume.mount().await);
+    let creator = volume.mount().await;
+    let mount = volume.mount().await;
     let dir = creator.dir(ROOT, "dir").await;
     mount.fs.set_outage_timeout(900 * SECOND);
     let mut are_exclusive = Vec::new();
@@ -248,12 +256,14 @@ impl Copies {
 async fn volume_and_kept_copy_together_have_every_write() {
     let mut kinds = [0; 2];
     for seed in 0..60 {
-        let (volume, mut rng) = (Volume::new().await, Rng::new(seed));
+        let volume = Volume::new().await;
+        let mut rng = Rng::new(seed);
         let mount = volume.mount_with(Config { cache_bytes: 1 << 20, ..Config::default() }).await;
         let copies = Copies::of(&mount);
         let ino = mount.file(ROOT, "file", b"").await;
         mount.fs.fsync(ino).await.unwrap();
-        let (mut expected, limit) = (Vec::new(), [50_000, 3 << 20][seed as usize % 2]);
+        let mut expected = Vec::new();
+        let limit = [50_000, 3 << 20][seed as usize % 2];
         for step in 0..=rng.below(40) as usize {
             let at = rng.below(limit) as usize;
             match rng.below(12) {

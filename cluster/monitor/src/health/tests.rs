@@ -129,7 +129,8 @@ fn dead_machine_is_removed_as_a_whole_and_has_nowhere_to_be_copied_to() {
 
 #[test]
 fn maintenance_explains_only_its_own_servers() {
-    let (mut cluster, mut conditions) = (cluster(), on_machines());
+    let mut cluster = cluster();
+    let mut conditions = on_machines();
     conditions.findings.push(Finding::Maintenance { machine: 3, until: String::new() });
     [2, 4, 5].into_iter().for_each(|position| cluster.servers[position].up = false);
     let problems = Health::with_conditions(&cluster, &conditions).problems;

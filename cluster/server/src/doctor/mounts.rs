@@ -126,7 +126,8 @@ fn lost_file(mountpoint: &Path, file: &LostFile) -> Check {
 }
 
 fn unsaved_set(set: &unsaved::Set) -> Check {
-    let (files, path) = (count(set.files, "file"), set.path.display());
+    let files = count(set.files, "file");
+    let path = set.path.display();
     Check::ok("unsaved files", format!("{path} has {files} whose changes did not reach the volume"))
         .warning(format!(
             "compare each with the file on the mount, copy back the missing ones with plain `cp`, \
@@ -135,7 +136,8 @@ fn unsaved_set(set: &unsaved::Set) -> Check {
 }
 
 fn unsaved_in_memory(InMemory { pid, files, errno }: InMemory) -> Check {
-    let (files, error) = (count(files, "file"), std::io::Error::from_raw_os_error(errno));
+    let files = count(files, "file");
+    let error = std::io::Error::from_raw_os_error(errno);
     let detail = format!("process {pid} has the changes of {files} only in its memory: {error}");
     Check::ok("unsaved files", detail).error(
         "make room in a directory that its log names, by default below /var/lib or ~/.local/state; \

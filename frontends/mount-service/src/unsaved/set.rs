@@ -119,8 +119,8 @@ fn give_tree_away(top: &Path, owner: u32) -> io::Result<()> {
 /// Writes `copy` under its path, or under its inode number if that path is taken or too long.
 fn write_copy(set: &Path, Kept { path, file }: &Kept) -> io::Result<()> {
     // A failed attempt would keep the disk full for a moment, again and again.
-    let (space, bytes) =
-        (statvfs(set)?, file.ranges().iter().map(|it| it.end - it.start).sum::<u64>());
+    let space = statvfs(set)?;
+    let bytes = file.ranges().iter().map(|it| it.end - it.start).sum::<u64>();
     let free = if geteuid().is_root() { space.f_bfree } else { space.f_bavail };
     if space.f_blocks > 0 && free.saturating_mul(space.f_frsize) < bytes {
         return Err(Errno::NOSPC.into());
@@ -182,7 +182,8 @@ mod tests {
 
     fn copy(path: &str, ino: u64, is_whole: bool, pieces: &[(u64, &'static str)]) -> Kept {
         let pieces = pieces.iter().map(|(at, text)| (*at, text.as_bytes().into())).collect();
-        let (ino, uid) = (::fs::InodeNo(ino), geteuid().as_raw());
+        let ino = ::fs::InodeNo(ino);
+        let uid = geteuid().as_raw();
         let file =
             UnsavedFile { ino, name: None, uid, size: 8195, least_size: 7, is_whole, pieces };
         Kept { path: path.into(), file }
@@ -191,7 +192,8 @@ mod tests {
     #[test]
     fn each_copy_gets_a_private_file_whatever_its_name() {
         let top = tempfile::tempdir().unwrap();
-        let (unsaved, owner) = (top.path().join("state/unsaved"), geteuid().as_raw());
+        let unsaved = top.path().join("state/unsaved");
+        let owner = geteuid().as_raw();
         for name in ["now-mnt", "now.2-mnt"] {
             let mut copies = vec![
                 copy("dir/whole", 2, true, &[(0, "old"), (0, "newer"), (8192, "end")]),

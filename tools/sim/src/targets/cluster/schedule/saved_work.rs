@@ -112,7 +112,8 @@ fn try_case(
     case: Case,
     round: u64,
 ) -> Result<(), Error> {
-    let (fs, name) = (Arc::clone(&neighbor.fs), format!("saved-{round}"));
+    let fs = Arc::clone(&neighbor.fs);
+    let name = format!("saved-{round}");
     let top = call(schedule, neighbor, async move {
         let top = make_directory(&fs, InodeNo::ROOT, name.as_bytes()).await?;
         // Without the lock, the neighbor lends nothing, and so needs nothing from the client.
@@ -123,12 +124,15 @@ fn try_case(
         client = start(schedule)?;
     }
     let (number, mount) = schedule.mounts.last().expect("a client has started");
-    let (number, addr, machine) = (*number, mount.addr, mount.machine);
+    let number = *number;
+    let addr = mount.addr;
+    let machine = mount.machine;
     mount.stop_reconnecting();
     let copies = Arc::new(Copies::default());
     client.fs.attach_keeper(copies.clone());
     // Waiting for the result would add a pause.
-    let (fs, written) = (Arc::clone(&client.fs), Arc::new(Mutex::new(None)));
+    let fs = Arc::clone(&client.fs);
+    let written = Arc::new(Mutex::new(None));
     let slot = Arc::clone(&written);
     client.world.spawn("save files", async move {
         let result = write_files(&fs, top, case.renames).await;
@@ -151,7 +155,8 @@ fn try_case(
             schedule.servers.net.cut(&links, NetFault::Partition);
         }
     }
-    let (fs, closed) = (Arc::clone(&client.fs), Arc::new(Mutex::new(None)));
+    let fs = Arc::clone(&client.fs);
+    let closed = Arc::new(Mutex::new(None));
     let slot = Arc::clone(&closed);
     let mut unmount = Some(async move {
         let result = fs.close().await;
