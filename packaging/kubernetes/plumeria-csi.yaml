@@ -150,6 +150,9 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: spec.nodeName
+            # The mounts keep the files that they cannot write below this directory of the machine.
+            - name: XDG_STATE_HOME
+              value: /var/lib/kubelet/plugins/plumeria.csi
           livenessProbe:
             httpGet:
               path: /livez
