@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use blockstore::{
     ids::Volume,
-    snapshot::{Catalog, Series},
+    snapshot::{Catalog, Series, Snapshot},
 };
 
 /// The last second that has a year of four digits.
@@ -31,6 +31,15 @@ pub(crate) fn scheduled_name(series: Series, time: i64) -> String {
         _ => "2030-01-31",
     };
     format!("{}-{}", series.name(), &timestamp(series.start(time))[..example.len()])
+}
+
+/// Whether `snapshot` is from a schedule, or a side effect of another command.
+pub(crate) fn is_automatic(snapshot: &Snapshot) -> bool {
+    let prefixes = ["before-repair-", "before-restore-", "before-revert-"];
+    snapshot.series().is_some()
+        || snapshot.is_undo
+        || nodes::is_backup_snapshot(&snapshot.name)
+        || prefixes.iter().any(|prefix| snapshot.name.starts_with(prefix))
 }
 
 /// `prefix` and `time`, with a number if `volume` has a snapshot of that name.

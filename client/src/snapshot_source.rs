@@ -9,13 +9,13 @@ use blockstore::{
     ids::Volume,
     snapshot::{Catalog, Series, Snapshot},
 };
-use fs::{Fs, SnapshotListing, SnapshotSource, UndoReply};
+use fs::{Fs, OpenedSnapshot, SnapshotListing, SnapshotSource, UndoReply};
 
 use crate::{
     connect::Connector,
     error::{Context as _, Error},
     history::History,
-    snapshot_names::format_time,
+    snapshot_names::{format_time, is_automatic},
     take_snapshot::find,
     undo_snapshot::listed,
 };
@@ -139,7 +139,7 @@ impl SnapshotSource for Connector {
         Ok(snapshots.map(|snapshot| (snapshot.id, snapshot.name.clone())).collect())
     }
 
-    async fn open(&self, id: u32) -> Result<Arc<dyn VirtualDisk>, fs::Error> {
+    async fn open(&self, id: u32) -> Result<OpenedSnapshot, fs::Error> {
         let catalog = self.catalog().await.map_err(unreachable)?;
         let snapshot = complete(&catalog, self.volume.handle)
             .find(|it| it.id == id)
@@ -150,7 +150,11 @@ impl SnapshotSource for Connector {
             None => self.open_waiting_reader(self.volume.handle).await.map_err(unreachable)?,
         };
         *self.snapshot_reader.lock() = Arc::downgrade(&reader);
-        self.cached(snapshot, reader.view_snapshot(snapshot.handle)).await.map_err(unreachable)
+        let disk = self.cached(snapshot, reader.view_snapshot(snapshot.handle)).await;
+        Ok(OpenedSnapshot {
+            disk: disk.map_err(unreachable)?,
+            is_automatic: is_automatic(snapshot),
+        })
     }
 
     fn list_lifetime(&self) -> Duration {

@@ -75,6 +75,12 @@ pub enum Error {
     /// The mode or the ACL denies the access.
     #[error("permission denied")]
     Denied,
+    /// The present rights of a file in a snapshot cannot be read without ending a session.
+    #[error(
+        "the file's present rights are unknown, because a machine that has changed it or its \
+         directory is asleep or cut off: try again when that is back, or as the file's owner"
+    )]
+    SilentHolder,
     /// Only the owner or root may do this.
     #[error("operation not permitted")]
     NotOwner,
@@ -130,6 +136,7 @@ impl Error {
     pub const fn errno(&self) -> i32 {
         match self {
             Self::Denied => errno::EACCES,
+            Self::SilentHolder => errno::EBUSY,
             Self::Loop => errno::ELOOP,
             Self::QuotaExceeded => errno::EDQUOT,
             Self::CrossesQuota => errno::EXDEV,

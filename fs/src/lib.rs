@@ -164,14 +164,15 @@ pub use lockservice::{
 };
 pub use ops::monitoring::{ExtentInfo, FileLayout, LockActivity};
 pub use ops::{
-    SETGID, SETUID, STICKY, acl::acl_of_mode, lookup::expecting, removal_stamp::RemovalStamp,
+    SETGID, SETUID, acl::acl_of_mode, lookup::expecting, removal_stamp::RemovalStamp,
     xattr::is_supported_xattr,
 };
 pub use path::escaped_path;
+pub use permissions::STICKY;
 pub use prefetch::without_lock_prefetch;
 pub use read_path::ReadPath;
 pub use snapshots::listing::{ListedSnapshot, SnapshotListing, UndoReply};
-pub use snapshots::open::SnapshotSource;
+pub use snapshots::open::{OpenedSnapshot, SnapshotSource};
 pub use space::census::inodes_on;
 pub use space::dirty_segments;
 pub use space::orphans;

@@ -52,8 +52,6 @@ const PERMISSIONS: u32 = 0o7777;
 pub const SETUID: u32 = 0o4000;
 /// The setgid bit.
 pub const SETGID: u32 = 0o2000;
-/// The sticky bit.
-pub const STICKY: u32 = 0o1000;
 
 const fn wall(stamp: Timestamp) -> Wall {
     Wall { seconds: stamp.seconds, nanos: stamp.nanos }

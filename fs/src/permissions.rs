@@ -4,10 +4,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    Attributes, Caller, Error, Fs, InodeNo,
-    ops::{STICKY, acl},
-};
+use crate::{Attributes, Caller, Error, Fs, InodeNo};
 
 /// The permission to read, as in a file mode.
 pub const READ: u32 = 4;
@@ -15,11 +12,13 @@ pub const READ: u32 = 4;
 pub const WRITE: u32 = 2;
 /// The permission to search a directory.
 pub const SEARCH: u32 = 1;
+/// The sticky bit.
+pub const STICKY: u32 = 0o1000;
 
 /// The extended attribute that holds the access ACL.
-pub const ACCESS_ACL: &[u8] = acl::ACCESS;
+pub const ACCESS_ACL: &[u8] = b"system.posix_acl_access";
 /// The extended attribute that holds a directory's default ACL.
-pub const DEFAULT_ACL: &[u8] = acl::DEFAULT;
+pub const DEFAULT_ACL: &[u8] = b"system.posix_acl_default";
 
 /// Entry tags in the Linux POSIX ACL encoding.
 const USER: u16 = 0x02;
@@ -53,7 +52,7 @@ impl User {
     /// If the inode or its ACL cannot be read.
     pub async fn may_access(&self, fs: &Fs, ino: InodeNo, wants: u32) -> Result<bool, Error> {
         let found = fs.getattr(ino).await?.attributes;
-        let acl = match fs.getxattr(ino, acl::ACCESS).await {
+        let acl = match fs.getxattr(ino, ACCESS_ACL).await {
             Err(Error::NoAttribute) => Bytes::new(),
             acl => acl?,
         };

@@ -6,7 +6,7 @@
 //! is still missing.
 
 mod read_around;
-mod region;
+pub(crate) mod region;
 mod small_files;
 pub(crate) mod state;
 mod upgrades;

@@ -69,6 +69,10 @@ pub struct Row {
     pub is_partial: bool,
     /// The flags of the mount.
     pub flags: MountFlags,
+    /// Whether the mount has `nosuid`.
+    pub no_suid: bool,
+    /// Whether the mount has `nodev`.
+    pub no_dev: bool,
     /// The other fields.
     pub mounted: Mounted,
 }
@@ -115,7 +119,8 @@ fn parse_row(line: &[u8]) -> Option<(Row, &str)> {
     let has = |option| options.split(',').any(|found| found == option);
     let flags = MountFlags { read_only: has("ro"), no_atime: has("noatime") };
     let mounted = Mounted { path, source, kind, connection };
-    Some((Row { id, parent, is_partial, flags, mounted }, options))
+    let [no_suid, no_dev] = ["nosuid", "nodev"].map(has);
+    Some((Row { id, parent, is_partial, flags, no_suid, no_dev, mounted }, options))
 }
 
 /// Decodes the three-digit octal escapes of spaces, tabs, newlines and backslashes.
@@ -147,6 +152,15 @@ fn unescape(bytes: &[u8]) -> Vec<u8> {
 #[must_use]
 pub fn has_id_mapped_mount(task: &crate::procfs::Task, connection: u32) -> Option<bool> {
     Some(has_id_mapped_row(task.text("mountinfo")?.as_bytes(), connection))
+}
+
+/// Whether `task` sees mounts of the FUSE connection `connection`, and all have `nosuid`.
+#[must_use]
+pub fn is_nosuid_everywhere(task: &crate::procfs::Task, connection: u32) -> bool {
+    let table = task.text("mountinfo").unwrap_or_default();
+    let mut rows: Vec<Row> = parse_table(table.as_bytes()).map(|(row, _)| row).collect();
+    rows.retain(|row| row.mounted.kind.starts_with("fuse") && row.mounted.connection == connection);
+    !rows.is_empty() && rows.iter().all(|row| row.no_suid)
 }
 
 #[cfg(test)]

@@ -97,6 +97,7 @@ pub(crate) fn attributes_out(from: &Attributes) -> FileAttr {
 }
 
 pub(crate) fn flags_in(flags: i32) -> OpenFlags {
+    const FMODE_EXEC: i32 = 0x20;
     let access = flags & libc::O_ACCMODE;
     OpenFlags {
         read: access != libc::O_WRONLY,
@@ -105,6 +106,7 @@ pub(crate) fn flags_in(flags: i32) -> OpenFlags {
         direct: flags & libc::O_DIRECT != 0,
         exclusive: flags & libc::O_EXCL != 0,
         truncate: flags & libc::O_TRUNC != 0,
+        execute: flags & FMODE_EXEC != 0,
     }
 }
 

@@ -9,7 +9,10 @@ pub(crate) mod credentials;
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
-use world::procfs::{self, Status, Task};
+use world::{
+    mount_table::is_nosuid_everywhere,
+    procfs::{self, Status, Task},
+};
 
 use self::credentials::{Capability, Credentials};
 use crate::types::Caller;
@@ -113,6 +116,24 @@ impl Process {
     #[must_use]
     pub fn can_keep_set_id(self) -> bool {
         Credentials::or_request(self).has(Capability::SetId)
+    }
+
+    /// The caller's credentials, without the mapping of an ID-mapped mount. Fallback: those of its request.
+    #[must_use]
+    pub fn credentials(self) -> Credentials {
+        Credentials::or_request(self)
+    }
+
+    /// Whether the caller is root or the daemon's user. Fallback: the user of the request.
+    #[must_use]
+    pub fn owns_mount(self) -> bool {
+        [0, rustix::process::geteuid().as_raw()].contains(&self.credentials().uid)
+    }
+
+    /// Whether the caller sees a mount of `connection` without `nosuid`. Fallback: yes.
+    #[must_use]
+    pub fn may_honour_set_id(self, connection: u32) -> bool {
+        self.task().is_none_or(|task| !is_nosuid_everywhere(&task, connection))
     }
 
     /// The caller's primary and supplementary groups. Fallback: the primary group.

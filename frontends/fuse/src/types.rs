@@ -165,6 +165,8 @@ pub struct OpenFlags {
     pub exclusive: bool,
     /// `O_TRUNC`. Only set on create; for an existing file the kernel sends a SETATTR instead.
     pub truncate: bool,
+    /// The kernel opens the file to run it.
+    pub execute: bool,
 }
 
 /// The options of a write.

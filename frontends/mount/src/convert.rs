@@ -19,6 +19,8 @@ pub(crate) fn error_out(error: fs::Error) -> Errno {
     if number == Errno::IO.raw_os_error() && error != fs::Error::Closed {
         // The caller only sees EIO, so log the cause for the operator.
         tracing::warn!(%error, "file system operation failed with EIO");
+    } else if error == fs::Error::SilentHolder {
+        tracing::warn!(%error, "a read below .snapshots failed with EBUSY");
     }
     Errno::from_raw_os_error(number)
 }

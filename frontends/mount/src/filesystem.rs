@@ -4,13 +4,14 @@ mod attributes;
 mod copy;
 mod links;
 mod open;
+mod snapshots;
 mod write;
 mod xattrs;
 
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use fs::{Fs, LockOwner};
+use fs::{Fs, LockOwner, permissions::READ};
 use fuse::{
     Allocate, Attributes, Caller, CopyRange, DirEntry, Entry, FileLock, FileSystem, Found, Ino,
     Interrupted, NewNode, OpenFlags, Opened, Operation, Process, RenameFlags, Result,
@@ -154,7 +155,9 @@ impl FileSystem for MountedFs {
         }
         let request = self.replies.name_request(parent, name);
         let _pending = PendingLookup::begin(&self.listings, parent, request.received);
-        Ok(match self.stale.lookup_name(parent, name).await? {
+        let lookup = self.stale.lookup_name(parent, name).await?;
+        self.require_present_search(parent, &lookup).await?;
+        Ok(match lookup {
             fs::Lookup::Found(mut entry) => {
                 self.replies.refresh_owner(&mut entry, calling_process()).await;
                 self.pages.announce(&mut entry).await;
@@ -414,6 +417,7 @@ impl FileSystem for MountedFs {
     }
 
     async fn opendir(&self, ino: Ino) -> Result<Opened> {
+        self.require_present_rights(ino, READ).await?;
         let open = |fs: Arc<Fs>| async move { fs.open(ino_in(ino), false).await };
         let (fs, _) = self.stale.check(self.sessions.retry_on(&[ino], open).await)?;
         Ok(self.new_handle(&fs, ino, 0))

@@ -60,8 +60,10 @@ impl ToolRequests {
         if name == control::STATE.as_bytes() {
             let describe = self.describe_status.get().ok_or(Errno::NODATA)?;
             let mut status = self.sessions.status();
-            // A container that has only this directory must not learn the names in others.
-            if ino != Ino::ROOT {
+            // A container that has only this directory must not learn the names in others, nor may
+            // one user those of another.
+            let is_owner = fuse::current_call().is_some_and(|call| call.process.owns_mount());
+            if ino != Ino::ROOT || !is_owner {
                 status.losses.files.clear();
             }
             return Ok(describe(&status).into());

@@ -22,6 +22,16 @@ pub(crate) fn is_reserved(name: &OsStr) -> bool {
     name.as_encoded_bytes().starts_with(RESERVED_PREFIX.as_bytes()) || name == UPLOADS
 }
 
+/// Names the cause of `EBUSY` in a snapshot.
+pub(crate) fn explained(error: impl Into<io::Error>) -> io::Error {
+    match error.into() {
+        busy if busy.kind() == io::ErrorKind::ResourceBusy => {
+            io::Error::new(busy.kind(), fs::Error::SilentHolder)
+        }
+        error => error,
+    }
+}
+
 /// A file, and its attributes when it was found.
 pub struct Node {
     handle: File,
@@ -42,7 +52,7 @@ impl Node {
 
     fn find(directory: BorrowedFd<'_>, name: &OsStr) -> io::Result<Self> {
         let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        Self::new(openat(directory, name, flags, Mode::empty())?)
+        Self::new(openat(directory, name, flags, Mode::empty()).map_err(explained)?)
     }
 
     /// The entry `name`. `None` if there is none, or if this is no directory.
@@ -76,7 +86,7 @@ impl Node {
 
     /// The names in this directory, in order.
     pub fn names(&self) -> io::Result<Vec<OsString>> {
-        let entries = std::fs::read_dir(self.path())?;
+        let entries = std::fs::read_dir(self.path()).map_err(explained)?;
         let mut names = entries.map(|it| Ok(it?.file_name())).collect::<io::Result<Vec<_>>>()?;
         names.sort();
         Ok(names)
@@ -85,7 +95,7 @@ impl Node {
     /// The names that can be restored, in order, each with whether it is a directory.
     pub(crate) fn entries(&self) -> io::Result<Vec<(OsString, bool)>> {
         let mut entries = Vec::new();
-        for entry in std::fs::read_dir(self.path())? {
+        for entry in std::fs::read_dir(self.path()).map_err(explained)? {
             let entry = entry?;
             if !is_reserved(&entry.file_name()) {
                 entries.push((entry.file_name(), entry.file_type()?.is_dir()));
@@ -97,7 +107,8 @@ impl Node {
 
     /// Opens a regular file or a directory for reading.
     pub(crate) fn open(&self) -> io::Result<File> {
-        Ok(open(self.path(), OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?.into())
+        let opened = open(self.path(), OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty());
+        Ok(opened.map_err(explained)?.into())
     }
 
     /// A path that leads to this very file, also if it is a symbolic link or has no name.

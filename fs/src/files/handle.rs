@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::{
     Attributes, Caller, DirEntry, Error, Fs, InodeNo, Kind, Lookup, XattrMode,
-    permissions::{SEARCH, User, WRITE},
+    permissions::{READ, SEARCH, User, WRITE},
 };
 
 /// The entries in one request to the file system.
@@ -183,9 +183,16 @@ impl Handle {
         if changed == Err(Error::NoAttribute) { Ok(()) } else { changed }
     }
 
-    /// Whether `user` has all permission bits in `wanted`.
+    /// Whether `user` has all permission bits in `wanted`. Reading in a snapshot also needs the present rights.
     pub async fn allows(&self, user: &User, wanted: u32) -> Result<bool, Error> {
-        Ok(user.uid == 0 || user.may_access(&self.fs, self.ino(), wanted).await?)
+        let is_allowed = user.uid == 0 || user.may_access(&self.fs, self.ino(), wanted).await?;
+        if !is_allowed || wanted & READ == 0 || !self.ino().is_in_snapshots() {
+            return Ok(is_allowed);
+        }
+        match self.fs.require_present_rights(user, self.ino(), wanted).await {
+            Err(Error::Denied) => Ok(false),
+            result => result.map(|()| true),
+        }
     }
 
     /// Fails unless `user` has all permission bits in `wanted`.

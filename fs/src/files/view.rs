@@ -36,7 +36,10 @@ impl<'a> View<'a> {
     /// Unless the user may search the directory.
     pub async fn child(self, directory: &Handle, name: &[u8]) -> Result<Option<Handle>, Error> {
         directory.require(self.user, SEARCH).await?;
-        directory.child(name).await
+        let found = directory.child(name).await?;
+        let attributes = found.as_ref().map(|it| &it.attributes);
+        self.fs.require_present_search(self.user, directory.ino(), attributes).await?;
+        Ok(found)
     }
 
     /// The entries of `directory`, without `.` and `..`.

@@ -6,11 +6,7 @@
 //! directory's default ACL.
 
 use crate::error::Error;
-
-/// The attribute that holds the access ACL.
-pub(crate) const ACCESS: &[u8] = b"system.posix_acl_access";
-/// The attribute that holds a directory's default ACL.
-pub(crate) const DEFAULT: &[u8] = b"system.posix_acl_default";
+pub(crate) use crate::permissions::{ACCESS_ACL as ACCESS, DEFAULT_ACL as DEFAULT};
 
 const VERSION: u32 = 2;
 const USER_OBJ: u16 = 0x01;

@@ -5,6 +5,8 @@
 //! cannot be held. A snapshot frees nothing, so references and open files are not counted.
 
 mod past;
+mod present;
+mod revoked;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -29,6 +31,8 @@ const NAME: &[u8] = b".snapshots";
 const CACHE_LIFETIME: Duration = Duration::from_secs(1);
 /// The cookie of a snapshot is its id plus the cookies of `.` and `..`.
 const DOT_COOKIES: u64 = 2;
+/// The most directories above another. A damaged tree may have a cycle.
+const MAX_DEPTH: usize = 4096;
 
 /// Boxed, because the operations call themselves on the snapshot's file system.
 type Reply<'a, T> = BoxFuture<'a, Result<T, Error>>;
@@ -111,7 +115,9 @@ impl SnapshotTree<'_> {
                         b".." => Ok(Some(fs.driver.run(|tx| Ok(tx.live(parent)?.parent)).await?)),
                         _ => Ok(fs.resolve_name(parent, name).await?.map(|(ino, _)| ino)),
                     };
-                    self.in_snapshot(parent, resolve).await?.map(|ino| ino.beside(parent))
+                    let found =
+                        self.in_snapshot(parent, resolve).await?.map(|it| it.beside(parent));
+                    found.inspect(|ino| self.fs.snapshots.origins.lock().record(*ino, parent, name))
                 }
                 (None, _) => return self.lookup_in_list(parent, name).await,
             };
@@ -149,6 +155,9 @@ impl SnapshotTree<'_> {
                 entry.entry = entry.entry.map(|found| self.entry_beside(ino, found));
                 let leaves = entry.name == ".." && directory == self.fs.snapshots.directory();
                 entry.ino = if leaves { InodeNo::SNAPSHOTS } else { entry.ino.beside(ino) };
+                if entry.entry.is_some() {
+                    self.fs.snapshots.origins.lock().record(entry.ino, ino, &entry.name);
+                }
             }
             Ok(entries)
         })
@@ -299,8 +308,9 @@ impl SnapshotTree<'_> {
         if let Some(fs) = self.fs.snapshots.touch(id, self.fs.ctx.world.clock.now(), None) {
             return Ok(fs);
         }
-        let disk = self.fs.snapshots.source().ok_or(Error::Stale)?.open(id).await?;
-        let fs = self.fs.open_with_small_cache(disk).await?;
+        let opened = self.fs.snapshots.source().ok_or(Error::Stale)?.open(id).await?;
+        let fs = self.fs.open_with_small_cache(opened.disk).await?;
+        fs.snapshots.automatic.get_or_init(|| opened.is_automatic);
         self.fs.snapshots.touch(id, self.fs.ctx.world.clock.now(), Some(fs)).ok_or(Error::Stale)
     }
 }

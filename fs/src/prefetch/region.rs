@@ -1,16 +1,18 @@
 //! Prefetching by inode number, for cold tree walks. A tree that was created together has adjacent
 //! inodes, so one lock request and a few reads replace a chain of waits for each of its levels.
 
-use lockservice::Mode;
+use lockservice::{Mode, Span};
 
 use crate::{
     cache::state::PAGE_COST,
-    layout::geometry::InodeNo,
-    prefetch::{Prefetcher, state::REGION_INODES},
+    layout::{geometry::InodeNo, span::covering_spans},
+    prefetch::{Prefetcher, locks_of, state::REGION_INODES},
 };
 
 /// A region is prefetched only if the cache could hold a page for each inode this many times.
 const MIN_CACHE_RATIO: u64 = 4;
+/// The inodes that are fetched with one whose present rights a reader of a snapshot needs.
+const NEIGHBOURHOOD_INODES: u32 = 64;
 
 impl Prefetcher {
     /// The shared lock of `ino` is missing. If a walk is entering its region, locks and loads every
@@ -21,12 +23,29 @@ impl Prefetcher {
         if !fits || !self.ctx.state.lock().prefetch.entry_locks.of(Mode::Shared).enter_region(ino) {
             return;
         }
-        let first = ino.index() / REGION_INODES * REGION_INODES;
-        let indices = first..first + REGION_INODES;
-        let region = Vec::from_iter(indices.filter_map(|index| InodeNo::new(ino.segment(), index)));
-        let missing = self.missing_inodes(&region, Mode::Shared);
+        self.fetch_free(&around(ino, REGION_INODES)).await;
+    }
+
+    /// Locks and loads `ino` and its neighbours, as far as no other mount is changing them.
+    pub(crate) async fn prefetch_neighbourhood(&self, ino: InodeNo) {
+        self.fetch_free(&around(ino, NEIGHBOURHOOD_INODES)).await;
+    }
+
+    async fn fetch_free(&self, inos: &[InodeNo]) {
+        let missing = self.missing_inodes(inos, Mode::Shared);
         if self.request_free_locks(&missing, Mode::Shared).await.is_ok() {
             let _ = self.load_locked(missing).await;
         }
     }
+}
+
+/// The locks that [`Prefetcher::prefetch_neighbourhood`] requests.
+pub(crate) fn neighbourhood(ino: InodeNo) -> Vec<Span> {
+    covering_spans(&locks_of(&around(ino, NEIGHBOURHOOD_INODES)), 1)
+}
+
+/// The aligned group of `count` inodes that has `ino`.
+fn around(ino: InodeNo, count: u32) -> Vec<InodeNo> {
+    let first = ino.index() / count * count;
+    (first..first + count).filter_map(|index| InodeNo::new(ino.segment(), index)).collect()
 }

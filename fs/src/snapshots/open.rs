@@ -1,7 +1,11 @@
 //! The snapshots that a mount has opened, each as a read-only file system. Their caches share one
 //! budget, most of which goes to the snapshots that are being read.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use async_trait::async_trait;
 use blockstore::VirtualDisk;
@@ -11,6 +15,7 @@ use world::Time;
 use super::{
     list::SeenList,
     listing::{SnapshotListing, UndoReply},
+    origins::Origins,
 };
 use crate::{error::Error, layout::geometry::InodeNo};
 
@@ -27,14 +32,22 @@ const INACTIVE_DIVISOR: u64 = 4;
 /// A snapshot that was not used for this long is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// A snapshot that can be read.
+pub struct OpenedSnapshot {
+    /// Its content.
+    pub disk: Arc<dyn VirtualDisk>,
+    /// Whether nobody has chosen to keep its files, as with a schedule.
+    pub is_automatic: bool,
+}
+
 /// The snapshots of a volume.
 #[async_trait]
 pub trait SnapshotSource: Send + Sync {
     /// The id and the name of each snapshot, by ascending id. Ids start at 1 and are never reused.
     async fn list(&self) -> Result<Vec<(u32, String)>, Error>;
 
-    /// Opens a snapshot's disk, or fails with [`Error::Stale`] if it was deleted.
-    async fn open(&self, id: u32) -> Result<Arc<dyn VirtualDisk>, Error>;
+    /// Opens a snapshot, or fails with [`Error::Stale`] if it was deleted.
+    async fn open(&self, id: u32) -> Result<OpenedSnapshot, Error>;
 
     /// How long a list may be cached, from the call of [`Self::list`] on. A client that creates or
     /// deletes a snapshot must wait for longer than this before reporting success.
@@ -82,6 +95,9 @@ pub(crate) struct Snapshots<F> {
     pub(crate) seen: Mutex<Option<SeenList>>,
     /// Held while an expiring list is read again, so that concurrent lookups send one request.
     pub(crate) renewal: tokio::sync::Mutex<()>,
+    pub(crate) origins: Mutex<Origins>,
+    /// Set in the file system of a snapshot; see [`OpenedSnapshot::is_automatic`].
+    pub(crate) automatic: OnceLock<bool>,
 }
 
 impl<F: ResizableCache> Snapshots<F> {
@@ -94,7 +110,13 @@ impl<F: ResizableCache> Snapshots<F> {
             open: Mutex::default(),
             seen: Mutex::default(),
             renewal: tokio::sync::Mutex::default(),
+            origins: Mutex::default(),
+            automatic: OnceLock::new(),
         }
+    }
+
+    pub(crate) fn is_automatic(&self) -> bool {
+        self.automatic.get() != Some(&false)
     }
 
     pub(crate) fn set_source(&self, source: Arc<dyn SnapshotSource>) {

@@ -40,6 +40,7 @@ mod reconnect;
 mod recovery;
 mod repair;
 mod restore;
+mod revoked_rights;
 mod salvage;
 mod saved_work;
 mod slow_commit;

@@ -10,7 +10,7 @@ use std::{
 
 use async_trait::async_trait;
 use blockstore::{Fence, VirtualDisk};
-use fs::{Error, SnapshotSource};
+use fs::{Error, OpenedSnapshot, SnapshotSource};
 use world::testing::virtual_time;
 
 use crate::{
@@ -27,8 +27,9 @@ impl SnapshotSource for Latest {
         Ok(vec![(self.0, "latest".to_owned())])
     }
 
-    async fn open(&self, id: u32) -> Result<Arc<dyn VirtualDisk>, Error> {
-        if id == self.0 { Ok(Arc::clone(&self.1)) } else { Err(Error::Stale) }
+    async fn open(&self, id: u32) -> Result<OpenedSnapshot, Error> {
+        let opened = OpenedSnapshot { disk: Arc::clone(&self.1), is_automatic: false };
+        if id == self.0 { Ok(opened) } else { Err(Error::Stale) }
     }
 }
 
@@ -66,9 +67,9 @@ impl SnapshotSource for Numbered {
         Ok((1..=self.count.load(SeqCst)).map(|id| (id, id.to_string())).collect())
     }
 
-    async fn open(&self, _: u32) -> Result<Arc<dyn VirtualDisk>, Error> {
+    async fn open(&self, _: u32) -> Result<OpenedSnapshot, Error> {
         self.opens.fetch_add(1, SeqCst);
-        Ok(Arc::clone(&self.disk))
+        Ok(OpenedSnapshot { disk: Arc::clone(&self.disk), is_automatic: false })
     }
 
     fn list_lifetime(&self) -> Duration {

@@ -1,11 +1,19 @@
 //! The user, the groups and the capabilities of a calling thread.
 
+use std::sync::LazyLock;
+
 use world::{
     mount_table::has_id_mapped_mount,
     procfs::{IdMap, Task},
 };
 
 use crate::Process;
+
+static OWN_MAPS: LazyLock<[IdMap; 2]> = LazyLock::new(|| maps(&Task::own()));
+
+fn maps(task: &Task) -> [IdMap; 2] {
+    ["uid_map", "gid_map"].map(|file| task.id_map(file))
+}
 
 /// A capability that concerns files, with its number in Linux.
 #[derive(Clone, Copy)]
@@ -72,9 +80,7 @@ impl Credentials {
         };
         let groups = status.numbers("Groups").map(|gid| gid as u32).chain([caller.gid]).collect();
         let capabilities = status.mask("CapEff");
-        let maps = |task: &Task| ["uid_map", "gid_map"].map(|file| task.id_map(file));
-        let namespace =
-            (capabilities != 0).then(|| maps(&task)).filter(|it| *it != maps(&Task::own()));
+        let namespace = (capabilities != 0).then(|| maps(&task)).filter(|it| *it != *OWN_MAPS);
         is_own.then_some(Self { uid: caller.uid, groups, capabilities, namespace })
     }
 

@@ -84,6 +84,9 @@ impl MountedFs {
     }
 
     pub(super) async fn open_file(&self, ino: Ino, flags: OpenFlags) -> Result<Opened> {
+        if ino_in(ino).is_in_snapshots() {
+            Box::pin(self.check_snapshot_open(ino, flags)).await?;
+        }
         // A revocation may have missed an inode that the kernel had not instantiated yet.
         if self.lookups.with(ino, |inode| inode.file.is_all_invalid()) == Some(true) {
             Box::pin(self.pages.invalidate_pages(ino, FileRange::ALL)).await;

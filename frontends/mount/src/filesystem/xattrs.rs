@@ -33,6 +33,9 @@ impl MountedFs {
         if name.starts_with(control::PREFIX) {
             return self.tools.read_control_attribute(ino, name).await;
         }
+        if name.starts_with(b"user.") {
+            self.require_present_rights(ino, READ).await?;
+        }
         let value = self.stored_xattr(ino, name).await?;
         if name.starts_with(b"system.") && !is_supported_xattr(name) {
             Box::pin(self.require_reader(ino)).await?;

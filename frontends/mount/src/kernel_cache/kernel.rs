@@ -147,6 +147,9 @@ pub(crate) trait Connection: Send + Sync {
 
     /// `None` if the daemon cannot tell as whom the kernel sees `process`.
     async fn credentials(&self, process: Process) -> Option<Credentials>;
+
+    /// Whether `process` may see the file system through a mount without `nosuid`.
+    async fn may_honour_set_id(&self, process: Process) -> bool;
 }
 
 #[derive(Clone, Copy)]

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use super::SnapshotTree;
+use super::{MAX_DEPTH, SnapshotTree};
 use crate::{
     error::Error,
     layout::geometry::InodeNo,
@@ -15,8 +15,6 @@ use crate::{
 
 /// The search permission of all three classes.
 const SEARCH_BITS: u32 = 0o111;
-/// The most directories above another. A damaged tree may have a cycle.
-const MAX_DEPTH: usize = 4096;
 
 /// What decides who may pass through a directory.
 #[derive(PartialEq, Eq)]

@@ -166,6 +166,11 @@ impl Connection for Linux {
         let number = self.number?;
         self.world.blocking(move || Credentials::on_mount(process, number)).await
     }
+
+    async fn may_honour_set_id(&self, process: Process) -> bool {
+        let Some(number) = self.number else { return true };
+        self.world.blocking(move || process.may_honour_set_id(number)).await
+    }
 }
 
 fn report(error: &std::io::Error) {

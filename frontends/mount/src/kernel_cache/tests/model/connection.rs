@@ -157,6 +157,10 @@ impl Connection for Model {
         self.step(|it| !it.hides_callers)
             .then(|| Credentials::of_user(process.caller().uid, Vec::new()))
     }
+
+    async fn may_honour_set_id(&self, _: Process) -> bool {
+        true
+    }
 }
 
 #[async_trait]
