@@ -18,6 +18,7 @@
 //! | `requests` | Which operation a request names, and whether all of it is understood |
 //! | `server` | Connections, TLS, signatures, access keys and origins |
 
+mod audience;
 mod body;
 mod bucket;
 mod checksum;

@@ -6,6 +6,7 @@ use fs::Attributes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    audience::Audience,
     checksum::{Algorithm, Checksum, Digests, md5_hex},
     headers::StoredHeaders,
     version::Version,
@@ -126,6 +127,7 @@ pub(crate) struct UploadRecord {
     pub(crate) algorithm: Option<Algorithm>,
     /// The object's checksum is computed from those of the parts, and not from its data.
     pub(crate) is_composite: bool,
+    pub(crate) audience: Audience,
 }
 
 impl UploadRecord {

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use fs::{
-    EntryChange, FileId,
-    permissions::{SEARCH, WRITE},
+    EntryChange, FileId, SETGID,
+    permissions::{DEFAULT_ACL, SEARCH, WRITE},
 };
 
 use super::{Bucket, Walk, permissions::Permissions};
 use crate::{
+    audience::Audience,
     conditions::Conditions,
     error::{Code, Error, Result, no_such_bucket, reply, retry},
     headers::StoredHeaders,
@@ -78,10 +79,11 @@ impl Bucket {
         key: &Key,
         conditions: &Conditions,
         file: &Finished,
+        audience: Audience,
         charge: Charge,
     ) -> Result<()> {
         let (bucket, key, conditions) = (self.clone(), key.clone(), conditions.clone());
-        let initial = (file.origin, Permissions::of(&file.node).await?);
+        let initial = (file.origin, Permissions::of(&file.node).await?, audience);
         let file = Arc::clone(&file.node);
         self.change_durably(async move {
             retry(|| bucket.try_store(&key, &conditions, &file, &initial, charge)).await
@@ -146,7 +148,7 @@ impl Bucket {
         key: &Key,
         conditions: &Conditions,
         file: &Node,
-        (origin, initial): &(FileId, Permissions),
+        (origin, initial, audience): &(FileId, Permissions, Audience),
         charge: Charge,
     ) -> Result<()> {
         let Target { walk, replaced } = self.target(key, conditions).await?;
@@ -159,7 +161,7 @@ impl Bucket {
                 Permissions::of(&Node::new(sample)).await?
             }
         };
-        permissions.apply_to(file).await?;
+        self.restrict(permissions, *audience, &walk.directory).await?.apply_to(file).await?;
         let directory = self.make_directories(key, &walk).await?;
         let seen = replaced.as_ref().map(|node| node.attributes);
         let name = key.file_name().unwrap_or_default();
@@ -179,6 +181,23 @@ impl Bucket {
             self.remove_new_directories(directory, &walk).await;
         }
         linked
+    }
+
+    /// Applies a canned ACL, unless `directory` is set up for sharing. Some clients always send one.
+    async fn restrict(
+        &self,
+        usual: Permissions,
+        audience: Audience,
+        directory: &Node,
+    ) -> Result<Permissions> {
+        if audience == Audience::Usual
+            || directory.attributes.mode & SETGID != 0
+            || directory.xattr(DEFAULT_ACL).await?.is_some()
+        {
+            return Ok(usual);
+        }
+        let guest = (audience == Audience::OwnerAndBucketOwner).then_some(self.root.attributes.uid);
+        Ok(usual.private(self.user.uid, guest))
     }
 
     async fn try_store_directory(

@@ -7,6 +7,7 @@ use s3s::{S3Request, S3Response, dto};
 
 use super::{Context, Objects, check_version};
 use crate::{
+    audience::Audience,
     body::too_large,
     bucket::Charge,
     checksum::{Algorithm, Digests, with_checksum},
@@ -74,7 +75,8 @@ pub(super) async fn copy_object(
         let mut file = bucket.new_file(&key, &conditions, Charge::AsItGrows).await?;
         file.append(&mut reader, &mut digests).await?;
         let file = file.finish(headers, Content::from_digests(digests)).await?;
-        bucket.store(&key, &conditions, &file, Charge::AsItGrows).await?;
+        let audience = Audience::of_request(&request.headers);
+        bucket.store(&key, &conditions, &file, audience, Charge::AsItGrows).await?;
         (file.content, file.mtime)
     };
     let result = dto::CopyObjectResult {

@@ -21,6 +21,7 @@ use super::{
     owner,
 };
 use crate::{
+    audience::Audience,
     bucket::detach,
     checksum::{Algorithm, Checksum, kind_name, with_checksum},
     conditions::Conditions,
@@ -71,7 +72,8 @@ pub(super) async fn create_multipart_upload(
         None => algorithm != Some(Algorithm::Crc64Nvme),
     };
     let headers = StoredHeaders::from_request(&request.headers)?;
-    let record = UploadRecord { key: input.key, headers, algorithm, is_composite };
+    let audience = Audience::of_request(&request.headers);
+    let record = UploadRecord { key: input.key, headers, algorithm, is_composite, audience };
     let id = Upload::create(&bucket, &key, &record).await?;
     Ok(S3Response::new(dto::CreateMultipartUploadOutput {
         bucket: Some(input.bucket),

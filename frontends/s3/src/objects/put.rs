@@ -5,6 +5,7 @@ use s3s::{S3Request, S3Response, dto};
 
 use super::Objects;
 use crate::{
+    audience::Audience,
     body::{Body, Expected},
     bucket::Charge,
     checksum::{Algorithm, Digests},
@@ -69,7 +70,8 @@ async fn store_object(
     let content = Content::from_digests(digests);
     expected.verify(&content)?;
     let file = file.finish(headers, content).await?;
-    bucket.store(&key, &conditions, &file, Charge::AsItGrows).await?;
+    let audience = Audience::of_request(&request.headers);
+    bucket.store(&key, &conditions, &file, audience, Charge::AsItGrows).await?;
     Ok(file.content)
 }
 

@@ -119,7 +119,9 @@ impl Completion {
                 retry(|| bucket.check_store(&self.key, &self.conditions)).await?;
                 self.delete_parts(&upload, parts).await?;
             }
-            bucket.store(&self.key, &self.conditions, &file, charge).await?;
+            bucket
+                .store(&self.key, &self.conditions, &file, upload.record.audience, charge)
+                .await?;
             // If this fails, the parts expire.
             let _ = remove_upload(&upload.directory).await;
             Ok(())

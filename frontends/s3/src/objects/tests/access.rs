@@ -36,6 +36,40 @@ async fn key_is_limited_to_its_buckets_and_to_reading() {
 
 #[virtual_time]
 #[test]
+async fn private_object_is_private_however_it_is_stored() {
+    let (volume, alice) = Volume::new().await;
+    let bob = alice.with_key(user(BOB), &[], false);
+    let private = ("x-amz-acl", "private");
+    for name in ["source", "replaced", "team/x"] {
+        alice.put(&format!("/data/{name}"), "old").await.ok();
+    }
+    volume.chmod("/data/team", 0o2775).await;
+    for name in ["new/put", "replaced", "team/new/put"] {
+        alice.send(&format!("PUT /data/{name}"), &[private], "text").await.ok();
+    }
+    alice.send("PUT /data/copy", &[private, ("x-amz-copy-source", "data/source")], "").await.ok();
+    let id = alice.send("POST /data/parts?uploads", &[private], "").await.all("UploadId").remove(0);
+    let part = alice.put(&format!("/data/parts?uploadId={id}&partNumber=1"), "text").await;
+    let list = format!(
+        "<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>{}</ETag></Part></CompleteMultipartUpload>",
+        part.ok().header("etag")
+    );
+    alice.send(&format!("POST /data/parts?uploadId={id}"), &[], list).await.ok();
+    for name in ["new/put", "replaced", "copy", "parts"] {
+        alice.get(&format!("/data/{name}")).await.ok();
+        bob.get(&format!("/data/{name}")).await.fails(403, "AccessDenied");
+    }
+    bob.get("/data/team/new/put").await.ok();
+    bob.get("/data?prefix=new/").await.ok();
+
+    volume.chmod("/data", 0o777).await;
+    bob.send("PUT /data/gift", &[("x-amz-acl", "bucket-owner-full-control")], "text").await.ok();
+    alice.get("/data/gift").await.ok();
+    alice.with_key(user(77), &[], false).get("/data/gift").await.fails(403, "AccessDenied");
+}
+
+#[virtual_time]
+#[test]
 async fn modes_groups_and_acls_apply() {
     let (volume, alice) = Volume::new().await;
     let bob = alice.with_key(user(BOB), &[], false);
