@@ -10,7 +10,8 @@ use client::{
     config::Client,
     failure::{Failure, Kind},
 };
-use server::{dev::datadir, shell::quoted};
+use server::dev::datadir;
+use world::shell::quoted;
 use world::{Address, World};
 
 /// The file in the data directory that has the path of the latest mount point.

@@ -17,15 +17,25 @@ use runtime::launch::has_helper_name;
 /// Translates the arguments of a mount helper into those of `plumeria mount`. Returns other command
 /// lines unchanged.
 pub(crate) fn arguments(given: Vec<OsString>) -> Vec<OsString> {
-    let is_helper = match &given[..] {
-        [program, ..] if has_helper_name(Path::new(program)) => true,
+    match &given[..] {
+        [program, ..] if has_helper_name(Path::new(program)) => translate(&given),
         // No subcommand has a slash or a dot in its name.
-        [_, source, _, flag, _] if flag == "-o" => {
-            source.as_bytes().iter().any(|byte| b"/.".contains(byte))
+        [start @ .., flag, options]
+            if flag == "-o"
+                && let [_, source, _] = start
+                && source.as_bytes().iter().any(|byte| b"/.".contains(byte)) =>
+        {
+            translate(&[start, &[flag.clone(), without_added_options(options)]].concat())
         }
-        _ => false,
-    };
-    if is_helper { translate(&given) } else { given }
+        _ => given,
+    }
+}
+
+/// `mount.fuse` appends `dev` and `suid` unless the user has given their opposites.
+fn without_added_options(options: &OsStr) -> OsString {
+    let options = options.as_bytes();
+    let options = options.strip_suffix(b",suid").unwrap_or(options);
+    OsStr::from_bytes(options.strip_suffix(b",dev").unwrap_or(options)).to_owned()
 }
 
 /// `SOURCE TARGET [-sfnv] [-o OPTIONS] [-t TYPE] [-N NAMESPACE]`. `-n` concerns only `/etc/mtab`,
@@ -85,7 +95,10 @@ mod tests {
             given("plumeria mount --detach /c.toml /mnt --sloppy --fake --source /c.toml --quiet");
         assert_eq!(given("mount.plumeria /c.toml /mnt -sfn"), expected);
         let expected = given("plumeria mount --detach /c.toml /mnt -o rw --source /c.toml --quiet");
-        assert_eq!(given("plumeria /c.toml /mnt -o rw"), expected);
+        for options in ["rw", "rw,dev,suid"] {
+            assert_eq!(given(&format!("plumeria /c.toml /mnt -o {options}")), expected);
+        }
+        assert!(given("plumeria /c.toml /mnt -o suid,dev,suid").contains(&"suid".into()));
         assert_eq!(given("plumeria mount /mnt -o ro"), ["plumeria", "mount", "/mnt", "-o", "ro"]);
     }
 }

@@ -373,8 +373,8 @@ pub struct Worker {
     /// 256.
     #[serde(default = "task_mib", deserialize_with = "crate::units::mib")]
     pub task_mib: u64,
-    /// The user of streaming programs: a name or `"UID:GID"`. Default: `nobody` if the worker is
-    /// root and `client.tls` is set, otherwise the worker's own user.
+    /// The user of streaming programs: `"submitter"`, a name or `"UID:GID"`. Default: a separate ID
+    /// for each submitter if the worker is root and `client.tls` is set, otherwise the worker's own user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub task_user: Option<String>,
     /// Where to serve `/metrics`, `/livez` and `/readyz`. Default: nowhere.

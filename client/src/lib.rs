@@ -36,6 +36,7 @@ mod handover;
 mod history;
 mod hooks;
 pub mod identity;
+mod inherited_rights;
 mod journals;
 pub mod mount_table;
 mod outage;

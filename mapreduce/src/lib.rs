@@ -87,7 +87,7 @@ pub use protocol::{
 pub use ui::{pages::JobPages, server::StatusPage};
 pub use worker::{
     Config, Worker,
-    options::WorkerOptions,
+    options::{TaskUser, WorkerOptions},
     rules::rules,
     server::{Server, server},
 };

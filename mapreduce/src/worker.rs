@@ -129,7 +129,7 @@ impl Worker {
         let (disk, dir) = (world.clone(), config.dir.clone());
         let task_dir = options.task_dir.clone().unwrap_or_else(|| dir.clone());
         let store = Arc::new(world.blocking(move || Store::open(&disk, &dir, &task_dir)).await?);
-        let session = Session::new(world, cluster, standbys(), options.is_secured);
+        let session = Session::new(world, cluster, standbys());
         let place = config.place.clone();
         let slots = Slots::new(world, config.slots.max(1));
         let threads = UserThreads::new(world, config.slots);
@@ -157,12 +157,22 @@ impl Worker {
     ) {
         self.leave();
         let (world, is_secured) = (&self.world, self.options.is_secured);
-        let next = Session::new(world, cluster, standbys(world, is_secured), is_secured);
+        let next = Session::new(world, cluster, standbys(world, is_secured));
         *self.session.lock() = Arc::new(next);
     }
 
     fn session(&self) -> Arc<Session> {
         Arc::clone(&self.session.lock())
+    }
+
+    /// Starts to close the volume's job history to other users, if it is open.
+    pub fn close_history(&self) {
+        let history = self.session().history.clone();
+        self.world.spawn("close job history", async move {
+            if let Err(error) = history.close().await {
+                tracing::debug!(%error, "cannot close the job history; the next job does");
+            }
+        });
     }
 
     /// Adds the worker's metrics, without those of its file system.
@@ -232,7 +242,7 @@ impl Worker {
     }
 
     /// Validates a request and builds the context of its attempt.
-    fn task_context(
+    async fn task_context(
         &self,
         (job, term): (u64, u64),
         spec: &[u8],
@@ -253,7 +263,14 @@ impl Worker {
         self.bind_user(job, &spec.user)?;
         let store = self.admit(job, term)?;
         let (monitor, session) = (store.begin(attempt), self.session());
+        let choose = self.options.task_user.clone().filter(|_| native.is_none());
+        let submitter = spec.user.clone();
+        let task_user = match choose {
+            Some(choose) => Some(self.world.blocking(move || choose(&submitter)).await),
+            None => None,
+        };
         Ok(TaskContext {
+            task_user: task_user.transpose().map_err(Error::Job)?,
             world: self.world.clone(),
             files: user::for_user(&session.cluster.files, &spec.user),
             options: self.options.clone(),
@@ -288,7 +305,7 @@ impl Worker {
 
     async fn run_map(&self, request: MapRequest) -> Result<MapReply, Error> {
         let attempt = (false, request.map, request.attempt);
-        let ctx = self.task_context((request.job, request.term), &request.spec, attempt)?;
+        let ctx = self.task_context((request.job, request.term), &request.spec, attempt).await?;
         let Some(_slot) = attempt_slot::take(&self.slots, &ctx, request.if_idle).await? else {
             return Ok(MapReply { withdrawn: true, ..MapReply::default() });
         };
@@ -310,7 +327,7 @@ impl Worker {
 
     async fn run_reduce(&self, request: ReduceRequest) -> Result<ReduceReply, Failed> {
         let attempt = (true, request.reduce, request.attempt);
-        let ctx = self.task_context((request.job, request.term), &request.spec, attempt)?;
+        let ctx = self.task_context((request.job, request.term), &request.spec, attempt).await?;
         ctx.monitor.feed(request.sources, request.complete, 0);
         let fetching =
             attempt_slot::fetch_and_take(&self.slots, &ctx, request.reduce, request.if_idle);

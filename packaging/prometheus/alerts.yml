@@ -274,8 +274,8 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "The quota of {{ $labels.directory }} is more than 90% full"
-          description: "Delete files, or raise it with `plumeria quota set`."
+          summary: "Quota {{ $labels.quota }} is more than 90% full"
+          description: "`plumeria health` names its directory. Delete files, or raise it with `plumeria quota set`."
       - alert: PlumeriaChecksumErrors
         expr: increase(plumeria_checksum_errors_total[1h]) > 0
         labels: {severity: warning}

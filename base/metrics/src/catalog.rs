@@ -272,13 +272,13 @@ define! {
         "The age of the backup that a standby volume holds.";
     STANDBY_MAX_AGE: Gauge "plumeria_standby_max_age_seconds" {volume}
         "The limit on that age, if the restores have one.";
-    QUOTA_USED_BYTES: Gauge "plumeria_quota_used_bytes" {directory}
-        "The sum of the sizes of the files under the quota.";
-    QUOTA_MAX_BYTES: Gauge "plumeria_quota_max_bytes" {directory}
+    QUOTA_USED_BYTES: Gauge "plumeria_quota_used_bytes" {quota}
+        "The sum of the sizes of the files under the quota, whose label is its volume and its directory's inode.";
+    QUOTA_MAX_BYTES: Gauge "plumeria_quota_max_bytes" {quota}
         "The quota's limit on bytes, if it has one.";
-    QUOTA_USED_INODES: Gauge "plumeria_quota_used_inodes" {directory}
+    QUOTA_USED_INODES: Gauge "plumeria_quota_used_inodes" {quota}
         "The number of inodes under the quota.";
-    QUOTA_MAX_INODES: Gauge "plumeria_quota_max_inodes" {directory}
+    QUOTA_MAX_INODES: Gauge "plumeria_quota_max_inodes" {quota}
         "The quota's limit on inodes, if it has one.";
     PLACEMENT_GROUPS: Gauge "plumeria_placement_groups" {state}
         "Placement groups that are complete, degraded or unavailable.";

@@ -18,6 +18,7 @@ pub mod notes;
 pub mod process;
 pub mod procfs;
 pub mod rng;
+pub mod shell;
 pub mod task;
 pub mod testing;
 pub mod watch;

@@ -27,10 +27,12 @@ pub struct Spawn {
     pub environment: BTreeMap<OsString, OsString>,
     /// The working directory.
     pub directory: PathBuf,
-    /// Runs the program as this user, in a new session, without supplementary groups or
+    /// Runs the program as this user, in a new session, without
     /// capabilities. Set-user-ID files give the program no privileges. Of this process's
     /// environment it inherits only `PATH`, `JAVA_HOME`, the locale and the time zone.
     pub user: Option<UserIds>,
+    /// The supplementary groups of `user`.
+    pub groups: Vec<u32>,
 }
 
 impl Spawn {

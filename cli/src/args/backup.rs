@@ -135,8 +135,7 @@ pub(crate) struct Mount {
     /// MOUNTPOINT`.
     #[arg(long)]
     pub(crate) detach: bool,
-    /// Mount options, such as subdir=PATH; `plumeria mount --help` lists them. The defaults are nosuid
-    /// and nodev.
+    /// Mount options, such as subdir=PATH; `plumeria mount --help` lists them.
     #[arg(short = 'o', value_name = "OPTS", value_delimiter = ',')]
     pub(crate) options: Vec<String>,
 }

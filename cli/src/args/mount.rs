@@ -13,7 +13,8 @@ Mount options (-o):
   cache=SIZE             the size of the cache, such as 2GiB (default: the configuration's, or 512MiB)
   outage_timeout=D       calls wait this long while the cluster is unreachable (default 15m)
   hard, soft             calls wait without a limit, or fail as soon as the lease ends
-  nosuid, nodev, noexec  as in mount(8); `user` implies all three
+  suid, dev              honour setuid programs and device files (default: nosuid, nodev)
+  noexec                 as in mount(8); `user` implies it
   noatime                always in effect, also with atime or relatime: reads update no access times
   nodiratime, lazytime   as in mount(8); Plumeria always behaves this way
   allow_other            let other users access a mount made by an ordinary user

@@ -30,6 +30,9 @@ pub(crate) struct Create {
     /// bytes. Only written pages take space.
     #[arg(long, value_parser = parse_size)]
     pub(crate) size: Option<u64>,
+    /// Let the nodes and tokens that already have a right to this name use the new volume.
+    #[arg(long)]
+    pub(crate) keep_rights: bool,
 }
 
 #[derive(Args, Debug)]
@@ -45,6 +48,9 @@ pub(crate) struct CloneVolume {
     /// Start from this snapshot of the source [default: from its current content].
     #[arg(long, value_name = "NAME", value_parser = parse_snapshot_name)]
     pub(crate) snapshot: Option<String>,
+    /// Let the nodes and tokens that already have a right to this name use the new volume.
+    #[arg(long)]
+    pub(crate) keep_rights: bool,
 }
 
 #[derive(Args, Debug)]

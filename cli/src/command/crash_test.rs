@@ -12,8 +12,8 @@ use crash_test::{Commands, Event, Fault, Options, Point, Report, Round, Verdict}
 use indicatif::ProgressBar;
 use runtime::parent::exit_code;
 use serde_json::{Value, json};
-use server::shell::quoted;
 use world::World;
+use world::shell::quoted;
 
 use crate::{
     args::crash_test::{CrashTest, Helper},

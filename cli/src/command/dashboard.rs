@@ -34,8 +34,9 @@ pub(crate) async fn run(world: &World, args: &args::Dashboard, output: Output) -
     let mut shutdown = Shutdown::listen()?;
     parent::report_ready();
     let url = server.url();
-    output.line(&format!("dashboard: {url}\nPrometheus finds its targets at {url}targets"));
-    output.json(&serde_json::json!({ "url": url, "targets": format!("{url}targets") }));
+    let targets = format!("{}targets", without_secret(url));
+    output.line(&format!("dashboard: {url}\nPrometheus finds its targets at {targets}"));
+    output.json(&serde_json::json!({ "url": url, "targets": targets }));
     shutdown.requested().await;
     Ok(())
 }
@@ -59,6 +60,21 @@ pub(super) async fn serve_locally(
     Ok(serve(world, observer, listen(world, &loopback(0), &access).await?, access))
 }
 
+fn without_secret(url: &str) -> String {
+    let parts = if url.starts_with("http") { 3 } else { usize::MAX };
+    url.split_inclusive('/').take(parts).collect()
+}
+
+/// What the secret in the address follows from. A node's key keeps that the same after a restart.
+fn seed(world: &World, client: &Client) -> Vec<u8> {
+    let key = client.tls.as_ref().and_then(|tls| std::fs::read(tls.dir.join("node.key")).ok());
+    key.filter(|key| !key.is_empty()).unwrap_or_else(|| {
+        let mut random = vec![0; 32];
+        world.rng().fill(&mut random);
+        random
+    })
+}
+
 fn loopback(port: u16) -> Address {
     Address::Tcp(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port))
 }
@@ -74,8 +90,9 @@ fn serve(
     listener: Box<dyn Listener>,
     access: Access,
 ) -> HttpServer {
+    let access = access.with_secret(&seed(world, observer.client()), &listener.address());
     let server = Dashboard::serve(world, listener, access, Arc::new(observer));
-    tracing::info!(url = server.url(), "dashboard started");
+    tracing::info!(url = without_secret(server.url()), "dashboard started");
     server
 }
 

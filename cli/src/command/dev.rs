@@ -12,15 +12,13 @@ use client::failure::{Failure, Kind, OrFail as _, Outcome};
 use monitor::HttpServer;
 use mount_service::mountpoint;
 use runtime::{child, parent};
-use server::{
-    dev::{
-        S3Login,
-        datadir::{DataDir, Options},
-        run_embedded, run_processes,
-    },
-    shell::quoted,
+use server::dev::{
+    S3Login,
+    datadir::{DataDir, Options},
+    run_embedded, run_processes,
 };
 use world::World;
+use world::shell::quoted;
 
 use super::dashboard;
 use crate::{

@@ -13,9 +13,9 @@ use server::{
     Check, Checked,
     dev::embedded::Embedded,
     repair::{self, Repaired, Step},
-    shell::quoted,
 };
 use world::World;
+use world::shell::quoted;
 
 use super::snapshot::find_client;
 use crate::{

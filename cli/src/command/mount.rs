@@ -41,7 +41,7 @@ pub(crate) async fn run(
     }
     let output = if mount.quiet { output.quiet() } else { output };
     if options.remount {
-        return remount(mount, &options, timeout, output);
+        return remount(mount, timeout, output);
     }
     let (file, volume) = Client::locate(&mount.cluster)?;
     let file =
@@ -128,7 +128,7 @@ fn detach(plan: &Plan, timeout: Duration, output: Output) -> Outcome {
     let shown = plan.mountpoint.to_string_lossy();
     output.line(&format!(
         "mounted on {shown} (process {pid}); unmount with: plumeria umount {}",
-        server::shell::quoted(&plan.mountpoint)
+        world::shell::quoted(&plan.mountpoint)
     ));
     if log.parent() != plan.source.parent() {
         output.line(&format!("log: {}", log.display()));
@@ -139,13 +139,20 @@ fn detach(plan: &Plan, timeout: Duration, output: Output) -> Outcome {
 }
 
 /// Replaces the flags of an existing mount. The daemon reads the new flags from the mount table.
-fn remount(mount: &Mount, options: &MountOptions, timeout: Duration, output: Output) -> Outcome {
+fn remount(mount: &Mount, timeout: Duration, output: Output) -> Outcome {
     let shown = mount.mountpoint.display();
     let Some(mounted) = mountpoint::plumeria_mount(&mount.mountpoint)? else {
         return Err(Failure::usage(format!("{shown} is not a Plumeria mount point")));
     };
     let cannot = || format!("cannot remount {shown}");
     let daemon = control::daemon(&mounted.path, timeout).or_fail(Kind::Failed, cannot)?;
+    // `mount(8)` repeats the present flags, and has no word for the absence of these two.
+    let rows = world::mount_table::rows().or_fail(Kind::Failed, cannot)?;
+    let row = rows.iter().rfind(|row| row.mounted == mounted);
+    let allowed = row.into_iter().flat_map(|it| [("suid", it.no_suid), ("dev", it.no_dev)]);
+    let allowed = allowed.filter(|(_, is_denied)| !is_denied).map(|(option, _)| option.to_owned());
+    let options: Vec<String> = allowed.chain(mount.options.iter().cloned()).collect();
+    let options = MountOptions::read(&options, mount.sloppy)?;
     if options.synchronous && !daemon.synchronous {
         return Err(Failure::usage(
             "a remount cannot add the option sync: unmount and mount again",

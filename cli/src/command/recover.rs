@@ -10,15 +10,13 @@ use client::{
     failure::{Failure, Kind, Outcome},
 };
 use serde_json::{Value, json};
-use server::{
-    recover::{
-        self, Options,
-        loss::{self, AcceptedLoss, Session},
-        rollback,
-    },
-    shell::quoted,
+use server::recover::{
+    self, Options,
+    loss::{self, AcceptedLoss, Session},
+    rollback,
 };
 use world::World;
+use world::shell::quoted;
 
 use self::terminal::Terminal;
 use crate::{

@@ -11,13 +11,13 @@ use serde_json::json;
 use server::{
     admin,
     node::setup::{self, MachineOptions, SERVER_ROLES, Setup},
-    shell::quoted,
 };
 use wire::{
     auth::{Grant, GrantKind},
     rights::Access,
 };
 use world::World;
+use world::shell::quoted;
 
 use super::{cert::read_input, default_cluster};
 use crate::{

@@ -20,8 +20,9 @@ use client::{
 use futures_util::future::join_all;
 use runtime::snapshots::Target;
 use serde_json::json;
-use server::{admin, dev::embedded::Embedded, shell::quoted};
+use server::{admin, dev::embedded::Embedded};
 use world::World;
+use world::shell::quoted;
 
 use crate::{
     args::{

@@ -150,7 +150,7 @@ async fn warn_of_missing_volumes(
     for right in token.volumes.iter().filter(|it| VolumeRef::find(&catalog, &it.name).is_err()) {
         crate::output::notice(&format!(
             "warning: there is no volume {0}; check the name, or run `plumeria volume create \
-             CLUSTER {0}`",
+             CLUSTER {0} --keep-rights`",
             right.name
         ));
     }

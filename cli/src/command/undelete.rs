@@ -96,7 +96,7 @@ impl Call<'_> {
         let mut details = json!({});
         let restored = self.plan_and_run(&subject, (snapshot, size), &mut details);
         let restored =
-            restored.map_err(|it| it.context(format!("cannot restore {}", path.display())))?;
+            restored.map_err(|it| it.context(format!("cannot restore {}", output::path(path))))?;
         self.print_left_out(&restored, &snapshot.name);
         let result = self.report(&restored, snapshot);
 
@@ -145,7 +145,7 @@ impl Call<'_> {
             output::notice(&format!(
                 "warning: the {kind} of {} has been written since the snapshot, and old files can \
                  destroy that work; copy it before a program opens it, or go back",
-                target.display()
+                output::path(target)
             ));
         }
         let beside = plan.beside_newer.iter().map(|it| below(target, it));
@@ -210,7 +210,7 @@ impl Call<'_> {
             );
             return Err(Failure::new(Kind::Failed, message));
         }
-        let shown = target.display();
+        let shown = output::path(target);
         if *entries == 0 {
             let problem = match kept {
                 _ if !left_out.is_empty() => format!("all that {shown} lacks was left out"),

@@ -16,10 +16,10 @@ use fs::layout::inode::FileType;
 use indicatif::ProgressBar;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use server::shell::quoted;
 use undelete_service::{
     Deleted, History, ListedSnapshot, Missing, MissingTree, Node, Subject, Unreadable, Version,
 };
+use world::shell::quoted;
 
 use super::snapshot::suggested_schedule;
 use crate::{
@@ -34,7 +34,7 @@ pub(crate) fn run(request: &Versions, timeout: Duration, output: Output) -> Outc
     let subject = Subject::locate(path, timeout)?;
     suggest_schedule(&subject);
     let in_context = |failure: Failure| {
-        failure.context(format!("cannot list the versions of {}", path.display()))
+        failure.context(format!("cannot list the versions of {}", output::path(path)))
     };
     if request.deleted {
         return list_deleted(&subject, path, output).map_err(in_context);
@@ -125,7 +125,7 @@ fn list_deleted(subject: &Subject, path: &Path, output: Output) -> Outcome {
     let Some((first, _)) = entries.first() else {
         output.line(&format!(
             "no snapshot has anything below {} that is missing now",
-            path.display()
+            output::path(path)
         ));
         return Ok(());
     };
@@ -201,7 +201,7 @@ pub(super) fn report_gaps(history: &History<'_>) {
 
 /// The failure for a path without versions.
 pub(super) fn not_found(path: &Path, subject: &Subject, history: &History<'_>) -> Failure {
-    let shown = path.display();
+    let shown = output::path(path);
     let message = match (subject.snapshots.last(), history.denied.len()) {
         (None, _) => format!("no snapshot has {shown}, because the volume has none"),
         (_, 0) if let Some((snapshot, error)) = history.unreadable.0.first() => {
@@ -210,7 +210,7 @@ pub(super) fn not_found(path: &Path, subject: &Subject, history: &History<'_>) -
         (Some(newest), 0) => {
             format!(
                 "no snapshot has {}; the newest was taken at {}",
-                subject.path().display(),
+                output::path(&subject.path()),
                 local_time::format(newest.created)
             )
         }

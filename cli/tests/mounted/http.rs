@@ -6,12 +6,15 @@ use std::{
     os::unix::net::UnixStream,
 };
 
-/// Fetches `path` from `http://HOST:PORT/` or `unix:PATH`. Returns the status code and the body.
+/// Fetches `path` from `http://HOST:PORT/BASE/` or `unix:PATH`. Returns the status code and the body.
 pub(crate) fn get(server: &str, path: &str) -> Result<(u16, String), String> {
     let response = match server.strip_prefix("unix:") {
         Some(socket) => UnixStream::connect(socket).and_then(|stream| exchange(stream, path)),
-        None => TcpStream::connect(server.trim_start_matches("http://").trim_end_matches('/'))
-            .and_then(|stream| exchange(stream, path)),
+        None => {
+            let rest = server.trim_start_matches("http://").trim_end_matches('/');
+            let (host, base) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+            TcpStream::connect(host).and_then(|stream| exchange(stream, &format!("{base}{path}")))
+        }
     };
     let response = response.map_err(|error| format!("{server}{path}: {error}"))?;
     let (head, body) = response.split_once("\r\n\r\n").ok_or("the response is incomplete")?;

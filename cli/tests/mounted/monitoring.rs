@@ -88,7 +88,7 @@ fn dashboard_serves_the_metrics_of_every_role() {
     let overview = await_text(&["wordcount"], || http::await_code(url, "/overview.json", 200));
     let overview: Value = serde_json::from_str(&overview).unwrap();
     let page = format!("/jobs/{}/", overview["jobs"][0]["id"].as_str().unwrap());
-    assert!(http::await_code(url, &page, 200).contains(&format!("href=\"{page}logs\"")));
+    assert!(http::await_code(url, &page, 200).contains(&format!("{page}logs\"")));
     http::await_code(url, &format!("{page}logs"), 200);
     http::await_code(url, "/jobs/1/", 404);
 }

@@ -13,6 +13,7 @@ mod fast;
 mod machines;
 mod migration;
 mod notifications;
+mod privacy;
 pub(crate) mod remedies;
 mod rust_example;
 mod users;

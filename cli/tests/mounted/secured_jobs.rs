@@ -99,8 +99,8 @@ done
 echo log >/dev/stderr; touch own; echo side >\$mapreduce_task_output_dir/side
 END
 job -input mnt/in -reducer NONE -file report.sh -archives tools.tar#tools -mapper report.sh
-uid=$(id -u nobody)
-printf '%s\n' $uid $(id -g nobody) $uid $uid $uid 0 0 1 'secret ' | diff - mnt/home/out/part-00000
+uid=2100001234
+printf '%s\n' $uid $uid $uid $uid $uid 0 0 1 'secret ' | diff - mnt/home/out/part-00000
 test "$(stat -c %u:%g mnt/home/out mnt/home/out/{_SUCCESS,part-00000,side} | uniq)" = 1234:1234
 # The worker does not follow the links of a task or of an archive.
 refused 'only regular files' -input mnt/in \

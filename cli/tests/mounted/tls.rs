@@ -80,10 +80,11 @@ impl SecureCluster {
     }
 }
 
-fn http_get(address: &str) -> std::io::Result<String> {
+fn http_get(url: &str) -> std::io::Result<String> {
+    let (address, path) = url.split_once('/').unwrap_or((url, ""));
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(DEADLINE))?;
-    stream.write_all(format!("GET / HTTP/1.1\r\nHost: {address}\r\n\r\n").as_bytes())?;
+    stream.write_all(format!("GET /{path} HTTP/1.1\r\nHost: {address}\r\n\r\n").as_bytes())?;
     let mut response = String::new();
     stream.read_to_string(&mut response)?;
     Ok(response)
@@ -126,7 +127,7 @@ fn mounts_commands_and_jobs_use_tls() {
     let mut job = job.stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(job.stdout.take().unwrap()).lines().map(Result::unwrap);
     let url = lines.find_map(|line| Some(line.strip_prefix("status page: http://")?.to_owned()));
-    let page = http_get(url.unwrap().trim_end_matches('/'));
+    let page = http_get(&url.unwrap());
     fs::write(&gate, "").unwrap();
     let summary: Vec<_> = lines.collect();
     fs::remove_file(&gate).unwrap();

@@ -118,7 +118,8 @@ impl Client {
         }
         if path.join("plumeria.toml").is_file() {
             let message = format!(
-                "the cluster in {name} is not running: start it with `plumeria dev {name} MOUNTPOINT`"
+                "the cluster in {name} is not running: start it with `plumeria dev {} MOUNTPOINT`",
+                world::shell::quoted(path)
             );
             return Err(Failure::new(Kind::Unreachable, message));
         }

@@ -48,7 +48,7 @@ impl Paths {
         }
         let is_same = tls_dir.canonicalize().ok() == own.canonicalize().ok();
         if !is_same && (!tls_dir.exists() || tls_dir.parent().is_some_and(is_node_dir)) {
-            let base = self.base.display();
+            let base = world::shell::quoted(&self.base);
             tracing::warn!(
                 "{base} was copied or moved, and still uses the key in {}; `plumeria node set \
                  {base} --relocate` makes it use its own files",

@@ -140,6 +140,7 @@ impl Connector {
         let RestoreRequest { volume: name, size, .. } = request;
         let mut catalog = self.catalog().await?;
         if name != MAIN_VOLUME && catalog.find_volume(name).is_none() {
+            self.require_no_rights_to(name).await?;
             let request = self.world.rng().next_u64();
             let create = VolumeCommand::Create { request, name: name.clone(), size: *size };
             catalog = self.change_catalog(Command::Volume(create)).await?;

@@ -178,3 +178,9 @@ pub fn seconds(duration: std::time::Duration) -> String {
     let seconds = duration.as_secs_f64();
     if seconds < 1.0 { format!("{:.0} ms", seconds * 1e3) } else { format!("{seconds:.1} s") }
 }
+
+/// A path for a message, on one line.
+#[must_use]
+pub fn path(path: &std::path::Path) -> String {
+    printable(&path.to_string_lossy())
+}

@@ -8,6 +8,9 @@
 //! | `/metrics`, `/health`, `/livez` | the cluster's metrics and verdict; the dashboard's liveness |
 //! | `/targets` | the list for Prometheus's HTTP service discovery |
 //! | `/targets/ID/NAME` | the endpoints `metrics`, `livez` and `readyz` of one process |
+//!
+//! With a [secret](Access::secret), these paths start with it. Those for Prometheus and for probes also
+//! work without it, so they name no file.
 
 mod access;
 mod chart;
@@ -46,10 +49,15 @@ use crate::{
 const JOB_PAGE_POLICY: &str =
     "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'";
 
+const LACKS_SECRET: &str = "open the whole address that the dashboard has printed; for its service, \
+                            `sudo journalctl -u plumeria-dashboard` shows that";
+
 /// The state of the dashboard's server.
 pub struct Dashboard {
     sampler: Sampler,
     scheme: &'static str,
+    /// The path of the page.
+    base: String,
     /// The processes at the last time that the coordinators had a leader. During an outage
     /// Prometheus keeps them as targets, and so keeps their history and alerts.
     last_known: Mutex<Vec<Process>>,
@@ -68,7 +76,9 @@ impl Dashboard {
         source: Arc<dyn Source>,
     ) -> HttpServer {
         let tls = access.tls_acceptor();
+        let base = access.secret.as_ref().map_or_else(|| "/".to_owned(), |it| format!("/{it}/"));
         let dashboard = Arc::new(Self {
+            base: base.clone(),
             sampler: Sampler::new(world, source),
             scheme: if tls.is_some() { "https" } else { "http" },
             last_known: Mutex::default(),
@@ -81,23 +91,35 @@ impl Dashboard {
         let asset = |media_type: &'static str, text: &'static str| {
             get(move || async move { ([(header::CONTENT_TYPE, media_type)], text) })
         };
-        let router = Router::new()
-            .route("/", get(whole_page))
-            .route("/content", get(content))
-            .route("/overview.json", get(overview))
-            .route("/style.css", asset("text/css", include_str!("../assets/style.css")))
-            .route("/refresh.js", asset("text/javascript", include_str!("../assets/refresh.js")))
-            .route("/icon.svg", asset("image/svg+xml", include_str!("../assets/icon.svg")))
-            .route("/jobs/{job}/", get(job_status))
-            .route("/jobs/{job}/{*page}", get(job_page))
-            .route("/metrics", get(cluster_metrics))
-            .route("/health", get(health))
-            .route("/livez", get(|| async { "ok\n" }))
-            .route("/targets", get(targets))
-            .route("/targets/{id}/{name}", get(process_endpoint))
-            .layer(middleware::from_fn_with_state(Arc::new(access), access::guard))
-            .with_state(dashboard);
-        HttpServer::start(world, listener, router, tls)
+        let pages = [
+            ("", get(whole_page)),
+            ("content", get(content)),
+            ("overview.json", get(overview)),
+            ("style.css", asset("text/css", include_str!("../assets/style.css"))),
+            ("refresh.js", asset("text/javascript", include_str!("../assets/refresh.js"))),
+            ("icon.svg", asset("image/svg+xml", include_str!("../assets/icon.svg"))),
+            ("jobs/{job}/", get(job_status)),
+            ("jobs/{job}/{*page}", get(job_page)),
+            ("health", get(health)),
+        ];
+        let endpoints = [
+            ("metrics", get(cluster_metrics)),
+            ("livez", get(|| async { "ok\n" })),
+            ("targets", get(targets)),
+            ("targets/{id}/{name}", get(process_endpoint)),
+        ];
+        let mut router = Router::new();
+        for (path, handler) in pages.into_iter().chain(endpoints.clone()) {
+            router = router.route(&format!("{base}{path}"), handler);
+        }
+        if access.secret.is_some() {
+            for (path, handler) in endpoints.into_iter().chain([("health", get(verdict))]) {
+                router = router.route(&format!("/{path}"), handler);
+            }
+            router = router.fallback(async || http::text(StatusCode::FORBIDDEN, LACKS_SECRET));
+        }
+        let guard = middleware::from_fn_with_state(Arc::new(access), access::guard);
+        HttpServer::start(world, listener, router.layer(guard).with_state(dashboard), tls).at(&base)
     }
 }
 
@@ -134,7 +156,8 @@ async fn job_status(dashboard: Shared, Path(job): Path<String>) -> Response {
 
 async fn job_page(State(dashboard): Shared, Path((job, page)): Path<(String, String)>) -> Response {
     if let Ok(job) = u64::from_str_radix(&job, 16) {
-        let (cluster, base) = (dashboard.sampler.cluster().await, format!("/jobs/{job:016x}/"));
+        let cluster = dashboard.sampler.cluster().await;
+        let base = format!("{}jobs/{job:016x}/", dashboard.base);
         let found = dashboard.sampler.source().job_page(&cluster, job, &base, &page).await;
         if let Some((media_type, body)) = found {
             let policy = (header::CONTENT_SECURITY_POLICY, JOB_PAGE_POLICY);
@@ -159,12 +182,22 @@ async fn cluster_metrics(State(dashboard): Shared) -> Response {
     http::metrics(&snapshot)
 }
 
-async fn health(State(dashboard): Shared) -> Response {
+async fn assess(dashboard: &Dashboard) -> (StatusCode, Assessment) {
     let (cluster, conditions) = dashboard.sampler.observe().await;
     let assessment = Assessment::of(&cluster, &conditions);
     let is_out = assessment.health.state == Verdict::Unavailable;
-    let code = if is_out { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };
+    (if is_out { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK }, assessment)
+}
+
+async fn health(State(dashboard): Shared) -> Response {
+    let (code, assessment) = assess(&dashboard).await;
     (code, json_response(&assessment)).into_response()
+}
+
+/// As [`health`], without the texts, which name files.
+async fn verdict(State(dashboard): Shared) -> Response {
+    let (code, assessment) = assess(&dashboard).await;
+    (code, json_response(&json!({ "state": assessment.health.state }))).into_response()
 }
 
 /// All targets have the address under which the caller has reached this server.

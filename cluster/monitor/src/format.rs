@@ -47,15 +47,6 @@ pub fn count(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
-/// `text` as one word of a shell command. Backticks delimit the commands in a remedy, so they are
-/// replaced.
-pub(crate) fn shell_word(text: &str) -> String {
-    if !text.is_empty() && text.chars().all(|c| c.is_alphanumeric() || "/._-+:".contains(c)) {
-        return text.to_owned();
-    }
-    format!("'{}'", text.replace('`', "?").replace('\'', r"'\''"))
-}
-
 /// For example, `97%`. A dash stands for `None`.
 #[must_use]
 pub fn percent(share: Option<f64>) -> String {

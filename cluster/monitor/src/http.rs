@@ -48,6 +48,12 @@ impl HttpServer {
         Self { url, _task: serve_http(world, listener, options, respond) }
     }
 
+    /// Moves the root page to `path`, which starts with a slash.
+    pub(crate) fn at(mut self, path: &str) -> Self {
+        self.url += &path[1..];
+        self
+    }
+
     /// The URL of the root page.
     #[must_use]
     pub fn url(&self) -> &str {

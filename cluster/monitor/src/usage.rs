@@ -49,6 +49,8 @@ pub struct VolumeUsage {
 pub struct QuotaUsage {
     /// `/PATH` in the main volume, and `VOLUME:/PATH` in another.
     pub directory: String,
+    /// `VOLUME:INODE` of that directory. Empty from a coordinator of 0.6.0.
+    pub id: String,
     /// The sum of the sizes of the files.
     pub used_bytes: u64,
     /// The limit on that sum.
@@ -91,11 +93,12 @@ impl Usage {
             set(catalog::VOLUME_SNAPSHOTS, &volume.name, Some(volume.snapshots));
             set(catalog::NEWEST_SNAPSHOT, &volume.name, newest);
         }
-        for quota in self.fullest_quotas().into_iter().take(MAX_EXPORTED_QUOTAS) {
-            set(catalog::QUOTA_USED_BYTES, &quota.directory, Some(quota.used_bytes));
-            set(catalog::QUOTA_MAX_BYTES, &quota.directory, quota.max_bytes);
-            set(catalog::QUOTA_USED_INODES, &quota.directory, Some(quota.used_inodes));
-            set(catalog::QUOTA_MAX_INODES, &quota.directory, quota.max_inodes);
+        let quotas = self.fullest_quotas().into_iter().filter(|quota| !quota.id.is_empty());
+        for quota in quotas.take(MAX_EXPORTED_QUOTAS) {
+            set(catalog::QUOTA_USED_BYTES, &quota.id, Some(quota.used_bytes));
+            set(catalog::QUOTA_MAX_BYTES, &quota.id, quota.max_bytes);
+            set(catalog::QUOTA_USED_INODES, &quota.id, Some(quota.used_inodes));
+            set(catalog::QUOTA_MAX_INODES, &quota.id, quota.max_inodes);
         }
     }
 }

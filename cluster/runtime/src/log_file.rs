@@ -4,8 +4,9 @@
 //! standard error of this process and of its children, which would go on writing to the old file.
 
 use std::{
-    fs::File,
+    fs::{File, Permissions},
     io::{self, Read as _, Write},
+    os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
 };
 
@@ -40,6 +41,22 @@ fn is_foreign(path: &Path) -> bool {
     !matches!(read, Ok(0)) && !BEGINNINGS.iter().any(|beginning| head.starts_with(beginning))
 }
 
+/// Opens or creates a log for appending. Logs name files, so other users cannot read them.
+pub fn open(path: &Path) -> io::Result<File> {
+    let file = File::options().create(true).append(true).mode(0o600).open(path)?;
+    make_private(path);
+    make_private(&path.with_added_extension("1"));
+    Ok(file)
+}
+
+/// Closes a log that all users can read. A mode that admits only a group is somebody's choice.
+pub(crate) fn make_private(path: &Path) {
+    if path.symlink_metadata().is_ok_and(|found| found.is_file() && found.mode() & 0o004 != 0) {
+        // Only the owner can, and some file systems have no modes.
+        let _ = std::fs::set_permissions(path, Permissions::from_mode(0o600));
+    }
+}
+
 /// A log that is rotated when it reaches its size limit.
 pub struct RotatingFile {
     /// Opened for appending, so that all writers continue at the start after a truncation.
@@ -51,8 +68,7 @@ pub struct RotatingFile {
 impl RotatingFile {
     /// Opens or creates the log at `path`.
     pub fn open(path: &Path, max_bytes: u64) -> io::Result<Self> {
-        let file = File::options().create(true).append(true).open(path)?;
-        Ok(Self { file: Mutex::new(file), path: std::path::absolute(path)?, max_bytes })
+        Ok(Self { file: Mutex::new(open(path)?), path: std::path::absolute(path)?, max_bytes })
     }
 
     fn is_full(&self, file: &File) -> bool {

@@ -24,7 +24,6 @@ pub mod node;
 pub mod recover;
 pub mod repair;
 pub mod role;
-pub mod shell;
 
 pub use admin::acknowledge::acknowledge;
 pub use admin::observer::{

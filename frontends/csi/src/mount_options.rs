@@ -5,12 +5,18 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 /// The options that each bind mount has for itself.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BindFlags {
     pub(crate) read_only: bool,
     pub(crate) no_suid: bool,
     pub(crate) no_dev: bool,
     pub(crate) no_exec: bool,
+}
+
+impl Default for BindFlags {
+    fn default() -> Self {
+        Self { read_only: false, no_suid: true, no_dev: true, no_exec: false }
+    }
 }
 
 /// The mount options of a claim.
@@ -74,7 +80,7 @@ mod tests {
 
     #[test]
     fn bind_flags_need_no_other_mount() {
-        let flags = BindFlags { read_only: true, no_exec: true, ..BindFlags::default() };
+        let flags = BindFlags { read_only: true, no_suid: true, no_dev: false, no_exec: true };
         let expected = MountOptions { flags, shared: Vec::new() };
         assert_eq!(parse("rw,ro,noexec,nodev,dev,sync,async,defaults"), Ok(expected));
     }

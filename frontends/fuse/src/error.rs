@@ -2,6 +2,8 @@
 
 use std::{io, path::PathBuf};
 
+use world::shell::quoted;
+
 /// A mount could not be created, used or removed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -15,7 +17,7 @@ pub enum Error {
     #[error("cannot open /dev/fuse ({0}): run as root, or as a user in the group that owns it")]
     DeviceDenied(io::Error),
     /// The mount point does not exist.
-    #[error("the mount point {0} does not exist: create it first (mkdir -p {0})")]
+    #[error("the mount point {0} does not exist: create it first (mkdir -p {word})", word = quoted(.0))]
     Missing(PathBuf),
     /// The mount point is not a directory.
     #[error("the mount point {0} is not a directory: choose an empty directory")]
@@ -28,7 +30,8 @@ pub enum Error {
     NotEmpty(PathBuf),
     /// Another file system is mounted on the path.
     #[error(
-        "{what} is already mounted on {path}: unmount it first (plumeria umount {path}), or choose another directory"
+        "{what} is already mounted on {path}: unmount it first (plumeria umount {word}), or choose another directory",
+        word = quoted(.path)
     )]
     AlreadyMounted {
         /// The mount point.
@@ -37,15 +40,16 @@ pub enum Error {
         what: String,
     },
     /// A FUSE mount whose daemon is gone occupies the path.
-    #[error("a dead FUSE mount occupies {0}: remove it (plumeria umount --force {0})")]
+    #[error("a dead FUSE mount occupies {0}: remove it (plumeria umount --force {word})", word = quoted(.0))]
     Dead(PathBuf),
     /// Nothing is mounted on the path.
     #[error("nothing is mounted on {0}")]
     NotMounted(PathBuf),
     /// The mount is in use by open files or working directories.
     #[error(
-        "{0} is in use: close its files and leave its directories (fuser -vm {0} lists the \
-         processes), then unmount again"
+        "{0} is in use: close its files and leave its directories (fuser -vm {word} lists the \
+         processes), then unmount again",
+        word = quoted(.0)
     )]
     Busy(PathBuf),
     /// The kernel or `fusermount3` refused to mount.

@@ -6,11 +6,7 @@
 
 use std::{
     io::{self, BufRead as _, BufReader},
-    os::{
-        fd::{AsFd as _, OwnedFd},
-        unix::net::UnixStream,
-    },
-    path::Path,
+    os::{fd::AsFd as _, unix::net::UnixStream},
     sync::mpsc::{SyncSender, sync_channel},
     time::Duration,
 };
@@ -20,16 +16,12 @@ use client::{
     failure::{Failure, Kind, OrFail as _, Outcome},
     mount_table::Origin,
 };
-use mapreduce::{JobInfo, JobRegistry, Submission, Summary, User, Watch};
-use rustix::{
-    fs::{AtFlags, StatVfsMountFlags, fstat, fstatvfs, major, minor, statat},
-    io::Errno,
-};
+use mapreduce::{JobRegistry, Submission, Summary, User, Watch};
+use rustix::fs::{StatVfsMountFlags, fstat, fstatvfs, major, minor};
 use wire::rights::JOB_RUNNERS;
 use world::{World, mount_table::MINOR_BITS};
 
 use crate::{
-    paths,
     proxy::protocol::{self, Event, Query, Request},
     query, submit,
 };
@@ -93,27 +85,24 @@ impl Session<'_> {
         let invalid = || "the job proxy got an invalid request".to_owned();
         stream.set_read_timeout(Some(self.timeout)).or_fail(Kind::Failed, invalid)?;
         let user = peer(stream).or_fail(Kind::Failed, invalid)?;
-        let root = MountRoot::receive(stream, connection).or_fail(Kind::Usage, invalid)?;
+        let is_read_only = receive_root(stream, connection).or_fail(Kind::Usage, invalid)?;
         let (request, uploads) =
             protocol::read_request(BufReader::new(stream)).or_fail(Kind::Usage, invalid)?;
         let only_reads =
             matches!(&request, Request::Query(query) if !matches!(query, Query::Kill(_)));
-        if root.is_read_only && !only_reads {
+        if is_read_only && !only_reads {
             return Err(Failure::new(Kind::Failed, "the mount is read-only"));
         }
         let client = self.origin.client()?;
         match request {
             Request::Submit { mut spec, .. } => {
-                // The descriptor would keep the mount busy.
-                drop(root);
                 spec.user = User { umask: spec.user.umask & 0o777, ..user };
                 let submission =
                     Submission { spec: *spec, uploads, programs: JobRegistry::builtin() };
                 self.submit(&client, submission).await.map(Event::Summary)
             }
             Request::Query(query) => {
-                let is_own = |job: &JobInfo| root.owner_of_output(job) == Some(user.uid);
-                let answer = query::ask_workers(self.world, &client, query, self.timeout, is_own);
+                let answer = query::ask_workers(self.world, &client, query, self.timeout, user.uid);
                 let answer = self.world.until(self.world.clock.now() + self.timeout, answer).await;
                 answer
                     .or_fail(Kind::Unreachable, || "the workers did not answer".into())?
@@ -155,33 +144,13 @@ fn peer(stream: &UnixStream) -> io::Result<User> {
     Ok(User { uid: credentials.uid.as_raw(), gid: credentials.gid.as_raw(), groups, umask: 0 })
 }
 
-/// The root of the mount, as the user has it.
-struct MountRoot {
-    descriptor: OwnedFd,
-    is_read_only: bool,
-}
-
-impl MountRoot {
-    fn receive(stream: &UnixStream, connection: u32) -> io::Result<Self> {
-        let descriptor = protocol::receive_root(stream)?;
-        let stat = fstat(&descriptor)?;
-        let device = major(stat.st_dev) << MINOR_BITS | minor(stat.st_dev);
-        if (device, stat.st_ino) != (connection, fs::InodeNo::ROOT.0) {
-            return Err(io::Error::other("jobs need a mount of the whole volume"));
-        }
-        let is_read_only = fstatvfs(&descriptor)?.f_flag.contains(StatVfsMountFlags::RDONLY);
-        Ok(Self { descriptor, is_read_only })
+/// Checks the root of the mount, as the user has it. Returns whether that is read-only.
+fn receive_root(stream: &UnixStream, connection: u32) -> io::Result<bool> {
+    let descriptor = protocol::receive_root(stream)?;
+    let stat = fstat(&descriptor)?;
+    let device = major(stat.st_dev) << MINOR_BITS | minor(stat.st_dev);
+    if (device, stat.st_ino) != (connection, fs::InodeNo::ROOT.0) {
+        return Err(io::Error::other("jobs need a mount of the whole volume"));
     }
-
-    /// A job's output belongs to its submitter. A failed job has removed it, so the owner of the
-    /// directory above counts instead.
-    fn owner_of_output(&self, job: &JobInfo) -> Option<u32> {
-        let path = paths::to_path(job.view.output.trim_start_matches('/'));
-        let stat = |path: &Path| statat(&self.descriptor, path, AtFlags::SYMLINK_NOFOLLOW);
-        let found = match stat(&path) {
-            Err(Errno::NOENT) if job.over => stat(path.parent()?),
-            found => found,
-        };
-        Some(found.ok()?.st_uid)
-    }
+    Ok(fstatvfs(&descriptor)?.f_flag.contains(StatVfsMountFlags::RDONLY))
 }

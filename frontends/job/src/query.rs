@@ -8,7 +8,7 @@ use client::{
     remote::Remote,
 };
 use mapreduce::{
-    JobInfo, Peers, WorkerAddress, find_job, find_running_job, finished_jobs, prompt_workers,
+    ListedJob, Peers, WorkerAddress, find_job, find_running_job, finished_jobs, prompt_workers,
     running_jobs,
 };
 use wire::rights::MAIN_VOLUME;
@@ -31,16 +31,16 @@ pub async fn run(
     if client::tls::lacks_key_access(client) {
         return proxy::query(client, query, timeout).await;
     }
-    ask_workers(world, client, query, timeout, |_| true).await
+    ask_workers(world, client, query, timeout, 0).await
 }
 
-/// Runs `query` with the node's key. A job is killed, and its logs are read, only if it `is_own`.
+/// Runs `query` with the node's key. Of other users' jobs, a `viewer` who is not root gets only the progress.
 pub(crate) async fn ask_workers(
     world: &World,
     client: &Client,
     query: Query,
     timeout: Duration,
-    is_own: impl Fn(&JobInfo) -> bool,
+    viewer: u32,
 ) -> Outcome<Answer> {
     let mut workers = addresses(world, client, timeout).await?;
     let peers = &Peers::new(world, Some(Remote::new(world, client, wire::Role::Tool, 0)?.me));
@@ -67,12 +67,20 @@ pub(crate) async fn ask_workers(
     };
     let jobs = jobs.map_err(failure)?;
     let uids = jobs.iter().filter_map(|job| Some((job.info.id, job.uid?))).collect();
-    let jobs = jobs.into_iter().map(|job| job.info).collect();
+    let is_own = |job: &ListedJob| viewer == 0 || job.uid == Some(viewer);
+    let are_own = jobs.iter().all(is_own);
+    let visible = |mut job: ListedJob| {
+        if !is_own(&job) {
+            job.info.view = job.info.view.public();
+        }
+        job.info
+    };
+    let jobs = jobs.into_iter().map(visible).collect();
     let mut answer = Answer { jobs, logs: Vec::new(), uids };
     let (Query::Kill(_) | Query::Logs(_), [job]) = (&query, answer.jobs.as_slice()) else {
         return Ok(answer);
     };
-    if !is_own(job) {
+    if !are_own {
         let message = format!("job {:016x} belongs to another user", job.id);
         return Err(Failure::new(Kind::Failed, message));
     }

@@ -3,6 +3,7 @@
 
 mod connection;
 mod member;
+mod task_ids;
 mod task_user;
 
 use std::{path::Path, sync::Arc, time::Duration};
@@ -220,6 +221,7 @@ async fn serve(
     let reporter = reporter(Arc::clone(&member), has_own_fs);
     let serving = monitor::rpc::add_to(server, reporter.clone()).serve_on(listener);
     member.register(registry).await.or_fail(Kind::Unreachable, cannot)?;
+    member.worker.close_history();
     tracing::info!(node = config.node, %address, version = reporting::VERSION, "worker started");
     Ok((member, serving, reporter))
 }
@@ -256,10 +258,7 @@ async fn options(world: &World, config: &config::Worker) -> Outcome<WorkerOption
     if config.client.tls.is_some() {
         options = options.secured();
     }
-    Ok(match task_user::prepare(world, config).await? {
-        Some((user, dir)) => options.with_task_user(user, dir),
-        None => options,
-    })
+    task_user::prepare(world, config, options).await
 }
 
 /// Whether a mount answers in time and shows the root of its volume.

@@ -107,7 +107,8 @@ impl Default for MountOptions {
             disk_cache_bytes: DISK_CACHE_BYTES,
             subdir: None,
             outage_timeout: Some(OutagePolicy::DEFAULT_TIMEOUT),
-            without: Vec::new(),
+            // Root on any machine that may write can make such files.
+            without: vec![Restriction::Suid, Restriction::Devices],
             extra,
         }
     }
@@ -299,7 +300,7 @@ mod tests {
 
     #[test]
     fn parses_fstab_options_last_one_wins() {
-        let strict = read("defaults,_netdev,nofail,x-systemd.automount,ro,sync,nosuid,nodev,suid");
+        let strict = read("defaults,_netdev,nofail,x-systemd.automount,ro,sync,nosuid,suid");
         let strict = strict.unwrap();
         assert!(strict.read_only && strict.synchronous);
         assert_eq!(strict.without, [Restriction::Devices]);
@@ -328,6 +329,6 @@ mod tests {
     fn user_implies_nosuid_nodev_noexec() {
         assert_eq!(read("user"), read("nosuid,nodev,noexec"));
         assert_eq!(read("user,exec"), read("nosuid,nodev"));
-        assert_eq!(read("owner"), read("nosuid,nodev"));
+        assert_eq!(read("suid,dev,owner"), read("defaults"));
     }
 }

@@ -255,7 +255,7 @@ impl Journal {
     ) -> Result<Self, Error> {
         let path = path(output, term);
         let failed = |error| Error::files(format!("creating the journal {path}"), error);
-        files.make_directories(&directory(output)).await.map_err(failed)?;
+        files.make_private_directory(&directory(output)).await.map_err(failed)?;
         let ino = files.create(&path).await.map_err(failed)?;
         let mut journal = Self {
             files: files.clone(),

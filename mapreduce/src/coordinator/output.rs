@@ -112,7 +112,7 @@ pub(super) async fn prepare(
     let staging = staging(output, job);
     let failed = |error| Error::files(format!("preparing the output {output} in {staging}"), error);
     let uploads = uploads(&staging, job);
-    files.make_directories(&uploads).await.map_err(failed)?;
+    files.make_private_directory(&uploads).await.map_err(failed)?;
     for Upload { name, bytes } in files_to_upload {
         upload(files, &format!("{uploads}/{name}"), bytes).await.map_err(failed)?;
     }

@@ -51,6 +51,11 @@ pub trait Files: Send + Sync {
     async fn read(&self, ino: InodeNo, offset: u64, length: u64) -> Result<Vec<Bytes>, fs::Error>;
     /// Creates a directory and any missing parents.
     async fn make_directories(&self, path: &str) -> Result<(), fs::Error>;
+    /// As [`Files::make_directories`]. Only its owner may enter the last one, if it is new and the
+    /// file system has permissions.
+    async fn make_private_directory(&self, path: &str) -> Result<(), fs::Error> {
+        self.make_directories(path).await
+    }
     /// Creates or truncates a file, and opens it for [`Files::write`] and [`Files::finish`].
     async fn create(&self, path: &str) -> Result<InodeNo, fs::Error>;
     /// Writes all of `data`.

@@ -7,7 +7,8 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use fs::{InodeNo, Kind};
+use fs::{InodeNo, Kind, SetAttributes};
+use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use world::{Wall, World};
 
@@ -15,12 +16,14 @@ use super::progress::JobStatus;
 use crate::{
     data::{
         counters::Counters,
-        files::{Files, Stat, User, locks, user},
+        files::{Files, Stat, locks, user},
     },
     proto::{JobRow, Log},
 };
 
-/// Directories for finished jobs and for logs. The leading dot hides them from job input.
+/// The leading dot hides it from job input.
+const TOP_DIR: &str = "/.plumeria/jobs";
+/// Directories for finished jobs and for logs.
 const FINISHED_DIR: &str = "/.plumeria/jobs/over";
 const LOGS_DIR: &str = "/.plumeria/jobs/logs";
 /// Number of finished jobs retained.
@@ -38,18 +41,34 @@ const WORKER_PREFIX: &str = "on ";
 pub(crate) struct History {
     world: World,
     files: Arc<dyn Files>,
-    /// The owner and umask of new files.
-    writer: User,
 }
 
 impl History {
     pub(crate) fn new(world: &World, files: &Arc<dyn Files>) -> Self {
-        Self { world: world.clone(), files: files.clone(), writer: User::default() }
+        Self { world: world.clone(), files: files.clone() }
     }
 
-    /// Makes new files readable by root only, because a log may quote its job's input.
-    pub(crate) fn private(self) -> Self {
-        Self { writer: User { umask: 0o077, ..User::default() }, ..self }
+    /// Closes the history, if there is one, to all but its owner. Errors and logs quote a job's input.
+    pub(crate) async fn close(&self) -> Result<(), fs::Error> {
+        let closed = locks::without_prefetch(self.restrict(None)).await;
+        locks::release_path(&self.files, "/", TOP_DIR).await;
+        closed
+    }
+
+    /// As [`Self::close`], and replaces root as the owner with `owner`.
+    async fn restrict(&self, owner: Option<u32>) -> Result<(), fs::Error> {
+        let Some(fs) = self.files.clone().volume() else { return Ok(()) };
+        let found = match fs::path::stat(&fs, TOP_DIR).await {
+            Err(fs::Error::NotFound) => return Ok(()),
+            found => found?,
+        };
+        let uid = owner.filter(|uid| *uid != 0 && found.uid == 0);
+        if found.kind == Kind::Directory && (found.mode & 0o077 != 0 || uid.is_some()) {
+            let set = SetAttributes { mode: Some(0o700), uid, ..SetAttributes::default() };
+            fs.setattr(found.ino, set).await?;
+            locks::release(&self.files, &[found.ino]).await;
+        }
+        Ok(())
     }
 
     /// Saves the standard error output of an attempt that ran on the worker at `place`.
@@ -62,7 +81,7 @@ impl History {
         let worker_dir = crc_fast::crc32_iscsi(place.as_bytes());
         let directory = format!("{LOGS_DIR}/{job:016x}/{worker_dir:08x}");
         let text = [WORKER_PREFIX.as_bytes(), place.as_bytes(), b"\n", tail(text)].concat();
-        let written = self.write(&directory, label, text).await;
+        let written = self.write(&directory, label, text, None).await;
         locks::release_path(&self.files, "/", &format!("{directory}/{label}")).await;
         written
     }
@@ -71,7 +90,10 @@ impl History {
     pub(crate) async fn save_status(&self, job: u64, view: Vec<u8>) -> Result<(), fs::Error> {
         // The names sort by time.
         let name = format!("{:015}-{job:016x}", millis(self.world.clock.wall()));
-        self.write(FINISHED_DIR, &name, view).await?;
+        // Without TLS, whoever can submit a job has all rights. That is the user of `plumeria dev`.
+        let is_plain = wire::tls::credentials(&self.world).is_none();
+        let owner = decode_status(&view).uid.filter(|_| is_plain);
+        self.write(FINISHED_DIR, &name, view, owner).await?;
         let mut entries = self.reading(FINISHED_DIR, Reader::entries).await?;
         // An earlier coordinator may have saved a status for the same job before it died.
         let duplicates: Vec<_> =
@@ -127,10 +149,17 @@ impl History {
         }
     }
 
-    async fn write(&self, directory: &str, name: &str, text: Vec<u8>) -> Result<(), fs::Error> {
+    async fn write(
+        &self,
+        directory: &str,
+        name: &str,
+        text: Vec<u8>,
+        owner: Option<u32>,
+    ) -> Result<(), fs::Error> {
         let ino = locks::without_prefetch(async {
             self.files.make_directories(directory).await?;
-            self.files.create_for(&format!("{directory}/{name}"), &self.writer).await
+            self.restrict(owner).boxed().await?;
+            self.files.create(&format!("{directory}/{name}")).await
         })
         .await?;
         let written = self.files.write(ino, 0, text.into()).await;
@@ -227,6 +256,11 @@ pub(crate) struct Stored<V> {
     pub(crate) view: V,
     /// The job's user. Releases up to 0.4.0 record none.
     pub(crate) uid: Option<u32>,
+}
+
+/// The inverse of [`encode_status`]. Invalid bytes give an empty status.
+pub(crate) fn decode_status(bytes: &[u8]) -> Stored<JobStatus> {
+    serde_json::from_slice(bytes).unwrap_or_default()
 }
 
 /// Encodes a job status for workers and the history. An oversized status is shrunk by truncating

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::data::counters::Counters;
+use crate::{data::counters::Counters, error::Error};
 
 /// The current phase of a job.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -181,4 +181,14 @@ pub struct JobStatus {
     pub rates: Vec<u64>,
     /// The interval between samples in `rates`.
     pub rate_every: Duration,
+}
+
+impl JobStatus {
+    /// What other users than the job's own may see: its state and its progress.
+    #[must_use]
+    pub fn public(self) -> Self {
+        let Self { id, progress, reason, rates, rate_every, .. } = self;
+        let reason = Some(reason).filter(|it| *it == Error::Killed.to_string()).unwrap_or_default();
+        Self { id, progress, reason, rates, rate_every, ..Self::default() }
+    }
 }

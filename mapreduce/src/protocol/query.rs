@@ -21,7 +21,7 @@ use super::{
     progress::JobStatus,
     service::Service,
 };
-use crate::protocol::history::Stored;
+use crate::protocol::history::{Stored, decode_status};
 use crate::{error::Error, proto::JobRow};
 
 /// The most workers that a query waits for at a time.
@@ -61,7 +61,7 @@ impl From<JobRow> for JobInfo {
 
 impl From<JobRow> for ListedJob {
     fn from(row: JobRow) -> Self {
-        let Stored { view, uid } = serde_json::from_slice(&row.view).unwrap_or_default();
+        let Stored { view, uid } = decode_status(&row.view);
         let age = Duration::from_millis(row.age_ms);
         Self { info: JobInfo { id: row.job, view, over: row.over, age }, uid }
     }

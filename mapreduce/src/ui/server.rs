@@ -1,5 +1,5 @@
-//! The HTTP server of a job's status page. The page is read-only and has no authentication, so the
-//! server only listens on local addresses.
+//! The HTTP server of a job's status page. A secret in its URL keeps other users out. It has no TLS, so
+//! the server only listens on local addresses.
 
 use std::{sync::Arc, time::Duration};
 
@@ -34,6 +34,7 @@ const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; style-src 'unsafe-inl
 /// A status page server, which runs until it is dropped.
 pub struct StatusPage {
     address: Address,
+    base: String,
     _task: Owned,
 }
 
@@ -46,7 +47,7 @@ impl StatusPage {
     pub async fn serve(world: &World, address: &Address, watch: &Watch) -> Result<Self, Error> {
         if !address.is_local() {
             return Err(Error::Spec(format!(
-                "the status page has no authentication, and {address} would expose it to \
+                "the status page has no TLS, and {address} would expose it to \
                  other machines"
             )));
         }
@@ -56,7 +57,11 @@ impl StatusPage {
             .await
             .map_err(|error| Error::disk(format!("listening on {address}"), error))?;
         let address = listener.address();
+        let mut secret = [0; 16];
+        world.rng().fill(&mut secret);
+        let base = format!("/{}/", world::hex::encode(&secret));
         let site = Arc::new(Site {
+            base: base.clone(),
             render_slots: Semaphore::new(MAX_CONCURRENT_RENDERS),
             status: watch.page.subscribe(),
             workers: watch.crew.subscribe(),
@@ -68,18 +73,20 @@ impl StatusPage {
             title_case: true,
         };
         let respond = move |request| Arc::clone(&site).route(request).map(Ok);
-        Ok(Self { address, _task: serve_http(world, listener, options, respond) })
+        Ok(Self { address, base, _task: serve_http(world, listener, options, respond) })
     }
 
     /// The URL of the page.
     #[must_use]
     pub fn url(&self) -> String {
-        format!("http://{}/", self.address)
+        format!("http://{}{}", self.address, self.base)
     }
 }
 
 /// The state that all connections share.
 struct Site {
+    /// The start of every path.
+    base: String,
     render_slots: Semaphore,
     status: watch::Receiver<JobStatus>,
     /// `None` until the job has started.
@@ -96,8 +103,11 @@ impl Site {
         }
         let (status, workers) = (self.status.borrow().clone(), self.workers.borrow().clone());
         let logs = workers.as_ref().map(|set| (set.job, &set.peers, &set.workers[..]));
-        let path = request.uri().path().trim_start_matches('/');
-        match (JobPages { base: "/", status: &status, logs }).render(path).await {
+        let Some(path) = request.uri().path().strip_prefix(&self.base) else {
+            let body = "open the whole address that the job has printed\n".to_owned();
+            return response(StatusCode::FORBIDDEN, "text/plain", body);
+        };
+        match (JobPages { base: &self.base, status: &status, logs }).render(path).await {
             Some((content_type, body)) => response(StatusCode::OK, content_type, body),
             None => response(StatusCode::NOT_FOUND, "text/plain", "page not found\n".to_owned()),
         }
@@ -134,7 +144,7 @@ mod tests {
 
     async fn get(world: &World, page: &StatusPage, request: &str) -> String {
         let mut stream = world.net.connect(&page.address).await.unwrap();
-        stream.write_all(request.as_bytes()).await.unwrap();
+        stream.write_all(request.replacen('/', &page.base, 1).as_bytes()).await.unwrap();
         let mut text = String::new();
         stream.read_to_string(&mut text).await.unwrap();
         text
@@ -155,7 +165,7 @@ mod tests {
         let mut text = String::new();
         idle[0].write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
         idle[0].read_to_string(&mut text).await.unwrap();
-        assert!(text.starts_with("HTTP/1.1 200"));
+        assert!(text.starts_with("HTTP/1.1 403"), "the request lacks the secret");
     }
 
     #[tokio::test]
@@ -197,7 +207,7 @@ mod tests {
             "a &amp; b",
             "<polyline",
             "&lt;script&gt;",
-            "href=\"/logs/m-00007-0\"",
+            &format!("href=\"{}logs/m-00007-0\"", page.base),
             "w1<td>fell silent while running map 4 attempt 0",
             "w2<td>excluded from the job",
             "map 3<td>record 12<td><pre>&lt;b&gt;bad&lt;/b&gt;",
@@ -251,7 +261,8 @@ mod tests {
         let page =
             StatusPage::serve(&world, &"127.0.0.1:0".parse().unwrap(), &watch).await.unwrap();
         // Exactly the limit, because closing a socket with unread data would reset the connection.
-        let endless = format!("{:x<1$}", "GET / HTTP/1.1\r\nCookie: ", super::MAX_REQUEST_BYTES);
+        let length = super::MAX_REQUEST_BYTES + 1 - page.base.len();
+        let endless = format!("{:x<length$}", "GET / HTTP/1.1\r\nCookie: ");
         assert!(get(&world, &page, &endless).await.starts_with("HTTP/1.1 431"));
         assert!(get(&world, &page, "nonsense\r\n\r\n").await.starts_with("HTTP/1.1 400"));
     }

@@ -21,6 +21,12 @@ pub(super) fn is_unlimited(caller: &Principal) -> bool {
         || caller.grants.contains(&Grant::Jobs(None))
 }
 
+/// Whether the caller may see the errors, the logs and the paths of a job of the user `uid`.
+pub(super) fn may_see(caller: &Principal, uid: Option<u32>) -> bool {
+    let is_own = |grant: &Grant| matches!(grant, Grant::Jobs(Some(it)) if Some(it.uid) == uid);
+    is_unlimited(caller) || caller.grants.iter().any(is_own)
+}
+
 /// Checks that the certificate of a limited caller covers the IDs of `user`.
 pub(super) fn check_claim(caller: &Principal, user: &User) -> Result<(), String> {
     let covers = |grant: &Grant| {

@@ -19,7 +19,12 @@ use crate::{
         ReduceRequest,
         workers_server::{Workers, WorkersServer},
     },
-    protocol::{service::Service as _, spec::JobSpec, submitter::Submitter},
+    protocol::{
+        history::{Stored, decode_status, encode_status},
+        service::Service as _,
+        spec::JobSpec,
+        submitter::Submitter,
+    },
 };
 
 /// Serves a worker over gRPC.
@@ -51,6 +56,10 @@ fn check_user<T>(
     }
 }
 
+fn of_another_user(job: u64) -> Status {
+    Denied(format!("job {job:016x} belongs to another user")).into()
+}
+
 fn spec_user(spec: &[u8]) -> Option<User> {
     Some(JobSpec::decode(spec).ok()?.user)
 }
@@ -66,8 +75,7 @@ impl Server {
     fn check_job<T>(&self, request: &Request<T>, job: u64) -> Result<(), Status> {
         self.check_volume(request)?;
         let Some(user) = self.0.store.user(job) else { return Ok(()) };
-        let denied = |_| Denied(format!("job {job:016x} belongs to another user")).into();
-        check_user(request, |_| Some(user)).map_err(denied)
+        check_user(request, |_| Some(user)).map_err(|_| of_another_user(job))
     }
 }
 
@@ -131,7 +139,18 @@ impl Workers for Server {
     }
 
     async fn jobs(&self, request: Request<JobsRequest>) -> Result<Response<JobsReply>, Status> {
-        self.0.jobs(request.into_inner().over).await.map(Response::new).map_err(status)
+        let mut reply = self.0.jobs(request.get_ref().over).await.map_err(status)?;
+        if let Some(caller) = wire::principal(&request) {
+            // A node of another volume may run jobs as any user, but not here.
+            let may_use = self.check_volume(&request).is_ok();
+            for row in &mut reply.jobs {
+                let Stored { view, uid } = decode_status(&row.view);
+                if !may_use || !admission::may_see(&caller, uid) {
+                    row.view = encode_status(&view.public(), uid);
+                }
+            }
+        }
+        Ok(Response::new(reply))
     }
 
     async fn kill(&self, request: Request<KillRequest>) -> Result<Response<KillReply>, Status> {
@@ -142,7 +161,18 @@ impl Workers for Server {
 
     async fn logs(&self, request: Request<LogsRequest>) -> Result<Response<LogsReply>, Status> {
         self.check_job(&request, request.get_ref().job)?;
-        let LogsRequest { job, kept } = request.into_inner();
+        let &LogsRequest { job, kept } = request.get_ref();
+        if let Some(caller) = wire::principal(&request).filter(|it| !admission::is_unlimited(it))
+            && self.0.store.user(job).is_none()
+            && kept
+        {
+            let rows = self.0.jobs(true).await.map_err(status)?.jobs;
+            let uid =
+                rows.iter().rfind(|it| it.job == job).and_then(|it| decode_status(&it.view).uid);
+            if !admission::may_see(&caller, uid) {
+                return Err(of_another_user(job));
+            }
+        }
         self.0.logs(job, kept).await.map(Response::new).map_err(status)
     }
 }

@@ -20,17 +20,11 @@ pub(super) struct Session {
 }
 
 impl Session {
-    pub(super) fn new(
-        world: &World,
-        cluster: &Cluster,
-        standbys: Arc<dyn StandbyHost>,
-        is_secured: bool,
-    ) -> Self {
-        let history = History::new(world, &cluster.files);
+    pub(super) fn new(world: &World, cluster: &Cluster, standbys: Arc<dyn StandbyHost>) -> Self {
         Self {
             cluster: cluster.clone(),
             standbys,
-            history: if is_secured { history.private() } else { history },
+            history: History::new(world, &cluster.files),
             leaving: watch::Sender::default(),
             incarnation: world.rng().next_u64(),
         }

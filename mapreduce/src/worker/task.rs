@@ -17,7 +17,7 @@ use world::World;
 use super::{
     abandoned::{GRACE_PERIOD, UserThreads},
     monitor::AttemptMonitor,
-    options::WorkerOptions,
+    options::{TaskUser, WorkerOptions},
     store::{JobStore, Store},
     watchdog::WatchedPartition,
 };
@@ -36,6 +36,8 @@ pub(crate) struct TaskContext {
     pub(crate) world: World,
     pub(crate) files: Arc<dyn Files>,
     pub(crate) options: Arc<WorkerOptions>,
+    /// The user of streaming programs, if not the worker's own.
+    pub(crate) task_user: Option<TaskUser>,
     pub(crate) store: Arc<Store>,
     pub(crate) job: Arc<JobStore>,
     pub(crate) peers: Peers,

@@ -299,17 +299,17 @@ tests:
               description: "See the log of its backup, or set one up. If the volume needs none, silence this alert."
   - interval: 1m
     input_series:
-      - {series: 'plumeria_quota_used_bytes{directory="/team"}', values: 90x10 91x120}
-      - {series: 'plumeria_quota_max_bytes{directory="/team"}', values: 100x130}
+      - {series: 'plumeria_quota_used_bytes{quota="main:7"}', values: 90x10 91x120}
+      - {series: 'plumeria_quota_max_bytes{quota="main:7"}', values: 100x130}
     alert_rule_test:
       - {eval_time: 10m, alertname: PlumeriaQuotaFilling}
       - eval_time: 90m
         alertname: PlumeriaQuotaFilling
         exp_alerts:
-          - exp_labels: {"directory": "/team", "severity": "warning"}
+          - exp_labels: {"quota": "main:7", "severity": "warning"}
             exp_annotations:
-              summary: "The quota of /team is more than 90% full"
-              description: "Delete files, or raise it with `plumeria quota set`."
+              summary: "Quota main:7 is more than 90% full"
+              description: "`plumeria health` names its directory. Delete files, or raise it with `plumeria quota set`."
   - interval: 1m
     input_series:
       - {series: 'plumeria_coordinator_up{node="2"}', values: 1x10 0x120}

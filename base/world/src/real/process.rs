@@ -16,7 +16,7 @@ use crate::{
 pub(crate) fn spawn(spawn: &Spawn) -> io::Result<Process> {
     let mut builder = process::Command::new(&spawn.program);
     match spawn.user {
-        Some(ids) => user::run_as(&mut builder, ids)?,
+        Some(ids) => user::run_as(&mut builder, ids, &spawn.groups)?,
         None => {
             builder.process_group(0);
         }

@@ -122,15 +122,16 @@ pub fn peer_groups(socket: BorrowedFd<'_>) -> io::Result<Vec<u32>> {
 
 /// Makes `command` run as `user`; see [`crate::Spawn::user`].
 #[expect(unsafe_code, reason = "credentials must change between fork and exec")]
-pub(super) fn run_as(command: &mut Command, user: UserIds) -> io::Result<()> {
+pub(super) fn run_as(command: &mut Command, user: UserIds, groups: &[u32]) -> io::Result<()> {
     // The kernel reads this ID as "leave unchanged".
-    if user.uid == u32::MAX || user.gid == u32::MAX {
+    if user.uid == u32::MAX || user.gid == u32::MAX || groups.contains(&u32::MAX) {
         return Err(io::ErrorKind::InvalidInput.into());
     }
     let is_inherited = |name: &str| INHERITED_VARIABLES.contains(&name) || name.starts_with("LC_");
     let inherited = std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_inherited));
     command.env_clear().envs(inherited);
     let (uid, gid) = (Uid::from_raw(user.uid), Gid::from_raw(user.gid));
+    let groups: Vec<Gid> = groups.iter().copied().map(Gid::from_raw).collect();
     let drop_privileges = move || {
         // A new session has no controlling terminal into which the program could inject input.
         setsid()?;
@@ -141,7 +142,7 @@ pub(super) fn run_as(command: &mut Command, user: UserIds) -> io::Result<()> {
         // This covers descriptors that this process inherited. Kernels before 5.11 lack the call.
         // SAFETY: the call takes only integers and closes nothing before exec.
         unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, libc::CLOSE_RANGE_CLOEXEC) };
-        thread::set_thread_groups(&[])?;
+        thread::set_thread_groups(&groups)?;
         thread::set_thread_res_gid(gid, gid, gid)?;
         thread::set_thread_res_uid(uid, uid, uid)?;
         // A change between two users other than root would keep the ambient capabilities.

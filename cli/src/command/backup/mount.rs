@@ -18,8 +18,6 @@ use crate::{args::backup::Mount, output::Output};
 
 /// The least time that a background mount gets for reading its manifest.
 const MIN_START_TIMEOUT: Duration = Duration::from_secs(300);
-/// A backup may have setuid programs with known flaws, and the device files of another machine.
-const DEFAULT_OPTIONS: [&str; 2] = ["nosuid", "nodev"];
 
 pub(super) async fn run(
     world: &World,
@@ -27,8 +25,7 @@ pub(super) async fn run(
     timeout: Duration,
     output: Output,
 ) -> Outcome {
-    let options = [&DEFAULT_OPTIONS.map(str::to_owned)[..], &request.options].concat();
-    let options = MountOptions::read(&options, false)?;
+    let options = MountOptions::read(&request.options, false)?;
     let place = place(&request.repository, timeout);
     let needed = place.directory().unwrap_or(Path::new("/"));
     let mountpoint = mountpoint::check(&request.mountpoint, needed)?;
@@ -88,7 +85,7 @@ fn detach(
     let pid = child::detach(&arguments, &log, timeout.max(MIN_START_TIMEOUT))?;
     let shown = mountpoint.to_string_lossy();
     output.line(&format!("mounted {} on {shown} (process {pid})", title(backup)));
-    let argument = server::shell::quoted(mountpoint);
+    let argument = world::shell::quoted(mountpoint);
     output.line(&format!("unmount with: plumeria umount {argument}\nlog: {}", log.display()));
     let mut json = describe(backup);
     json["mountpoint"] = shown.as_ref().into();

@@ -12,8 +12,9 @@ use client::{
 };
 use monitor::format::time_span;
 use runtime::snapshots::Target;
-use server::{dev::embedded::Embedded, shell::quoted};
+use server::dev::embedded::Embedded;
 use world::World;
+use world::shell::quoted;
 
 use super::{
     damage::{add_losses, damage_found, print_losses},

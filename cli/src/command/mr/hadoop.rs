@@ -9,8 +9,8 @@ use std::{
 };
 
 use client::failure::{Failure, Kind, OrFail as _, Outcome};
-use server::shell::quoted;
 use world::World;
+use world::shell::quoted;
 
 use self::root::Root;
 use crate::{args::Hadoop, output::Output};

@@ -4,8 +4,9 @@ use std::{cell::Cell, time::Duration};
 
 use client::failure::Outcome;
 use serde_json::json;
-use server::{node::maintenance::Target, shell::quoted};
+use server::node::maintenance::Target;
 use world::World;
+use world::shell::quoted;
 
 use crate::{
     args::node::NodeTarget,

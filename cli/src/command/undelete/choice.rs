@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use client::failure::{Failure, Kind, Outcome};
-use server::shell::quoted;
 use undelete_service::{History, ListedSnapshot, Restore, Subject, Version};
+use world::shell::quoted;
 
 use crate::{
     args::files::Undelete,
@@ -51,7 +51,8 @@ pub(super) fn choose<'a>(
         all.last().is_some_and(|it| is_wanted(it) && (it.metadata.is_dir() || !checks_repetition))
     };
     let history = History::read(subject, suffice);
-    let history = history.map_err(|it| it.context(format!("cannot restore {}", path.display())))?;
+    let history =
+        history.map_err(|it| it.context(format!("cannot restore {}", output::path(path))))?;
     if history.versions.is_empty() {
         return Err(not_found(path, subject, &history));
     }
@@ -69,7 +70,7 @@ pub(super) fn choose<'a>(
         };
         return Err(fail(format!(
             "nothing was restored: {} is a copy of its version in snapshot {} already. {advice}",
-            path.display(),
+            output::path(path),
             copied.newest().name
         )));
     }
@@ -79,9 +80,9 @@ pub(super) fn choose<'a>(
         fail(match before {
             Some(time) => {
                 let time = local_time::format(time);
-                format!("no snapshot from before {time} has {}: see {versions}", path.display())
+                format!("no snapshot from before {time} has {}: see {versions}", output::path(path))
             }
-            None => format!("no snapshot has another version of {}", path.display()),
+            None => format!("no snapshot has another version of {}", output::path(path)),
         })
     })
 }

@@ -7,8 +7,8 @@ use client::{
     format_time,
 };
 use serde_json::{Value, json};
-use server::shell::quoted;
 use undelete_service::{ListedSnapshot, Node, Restore, Subject};
+use world::shell::quoted;
 
 use crate::{
     command::versions::{find_missing, snapshots_bar},
@@ -70,7 +70,7 @@ pub(super) fn suggest(all: &[Elsewhere<'_>], path: &Path) {
         return;
     }
     let total = output::count(all.iter().map(|it| it.entries).sum::<u64>(), "more entry");
-    output::notice(&format!("note: other snapshots have {total} below {}:", path.display()));
+    output::notice(&format!("note: other snapshots have {total} below {}:", output::path(path)));
     for Elsewhere { snapshot, entries, example, command } in all.iter().take(MAX_SUGGESTED) {
         let time = local_time::format(snapshot.created);
         output::notice(&format!("  {entries} last seen {time}, such as {example}: {command}"));

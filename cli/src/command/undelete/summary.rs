@@ -6,8 +6,8 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use server::shell::quoted;
 use undelete_service::{Change, Names, Reason, Restored};
+use world::shell::quoted;
 
 use super::Call;
 use crate::output::{self, Output};

@@ -2,8 +2,8 @@
 
 use client::failure::{Failure, Kind, Outcome};
 use serde_json::{Value, json};
-use server::shell::quoted;
 use undelete_service::{ListedSnapshot, Saved, Subject, Undo, way_back};
+use world::shell::quoted;
 
 use super::{Call, summary};
 use crate::output;
@@ -19,7 +19,7 @@ impl Call<'_> {
             let saved = target.find_in(&snapshot).map_err(|error| error.to_string())?;
             Ok::<_, String>((snapshot.name, saved))
         };
-        let shown = self.target().display();
+        let shown = output::path(self.target());
         match take() {
             Ok((name, saved)) => {
                 let to = self.request.to.as_ref().map(|to| format!(" --to {}", quoted(to)));
@@ -66,7 +66,7 @@ impl Call<'_> {
         summary::print_changes(&undone, self.target(), self.output);
         self.print_left_out(&undone, &before.name);
         if undone.entries == 0 && undone.errors.is_empty() {
-            let shown = self.target().display();
+            let shown = output::path(self.target());
             let cause = match undone.left_out.is_empty() {
                 true => format!("has no copies from snapshot {name}"),
                 false => "has been written since the restore".to_owned(),

@@ -33,8 +33,11 @@ pub(super) async fn create(
     timeout: Duration,
     output: Output,
 ) -> Outcome {
-    let Create { cluster, name, size } = request;
+    let Create { cluster, name, size, keep_rights } = request;
     let connector = connector(world, &Client::find(cluster)?, timeout).await?;
+    if !keep_rights {
+        connector.require_no_rights_to(name).await?;
+    }
     report_new(&connector.create_volume(name, *size).await?, None, output);
     Ok(())
 }
@@ -45,9 +48,12 @@ pub(super) async fn clone(
     timeout: Duration,
     output: Output,
 ) -> Outcome {
-    let CloneVolume { cluster, source, name, snapshot } = request;
+    let CloneVolume { cluster, source, name, snapshot, keep_rights } = request;
     let target =
         Target::open(world, Client::find(cluster)?.on_volume(Some(source)), timeout).await?;
+    if !keep_rights {
+        target.connector.require_no_rights_to(name).await?;
+    }
     let clone = async |snapshot: &_| Ok(target.connector.clone_volume(snapshot, name).await?);
     let volume = target.with_snapshot(snapshot.as_deref(), "clone", clone).await?;
     report_new(&volume, Some(source), output);

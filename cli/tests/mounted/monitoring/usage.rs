@@ -56,11 +56,12 @@ fn space_is_attributed_and_charts_have_a_history() {
     let table = stdout(&cluster, &["volume", "ls", &data]);
     assert!(table.to_lowercase().contains("in snapshots") && table.contains(" 8."), "{table}");
 
+    let red = rustix::fs::stat(cluster.path("mnt/teams/red")).unwrap().st_ino;
     let series = [
         "plumeria_volume_snapshots{volume=\"main\"} 1\n",
         "plumeria_volume_used_bytes{volume=\"raw\"} 0\n",
-        "plumeria_quota_used_bytes{directory=\"/teams/red\"} 16777216\n",
-        "plumeria_quota_max_bytes{directory=\"copy:/teams/red\"} 33554432\n",
+        &format!("plumeria_quota_used_bytes{{quota=\"main:{red}\"}} 16777216\n"),
+        &format!("plumeria_quota_max_bytes{{quota=\"copy:{red}\"}} 33554432\n"),
     ];
     eventually(|| {
         let text = http::await_code(url, "/metrics", 200);

@@ -42,7 +42,9 @@ fn users_run_jobs_and_read_quotas_without_the_key() {
     as_user(&cluster, "as 1001 mr run wordcount mnt/of-group mnt/home/words --reduces 1");
     let output = sh(&cluster, "cd mnt/home/words; cat part*; stat -c %u:%g . part*");
     assert_eq!(output, "one\t2\ntwo\t1\n1001:1001\n1001:1001");
-    assert!(as_user(&cluster, "as 1002 mr history mnt").contains("/home/words"));
+    assert!(as_user(&cluster, "as 1001 mr history mnt").contains("/home/words"));
+    let listed = as_user(&cluster, "as 1002 mr history mnt");
+    assert!(listed.contains(" done ") && !listed.contains("words"), "{listed}");
     let job = |user, input| format!("as {user} mr run wordcount mnt/{input} mnt/home/denied");
     assert_fails(&cluster, &job(1001, "secret"), 1, "does not have read permission");
     assert_fails(&cluster, &job(1002, "home/text"), 1, "permission denied");
@@ -50,16 +52,16 @@ fn users_run_jobs_and_read_quotas_without_the_key() {
     let job = "as 1001 mr streaming -input mnt/home/text -output mnt/home/slow -mapper 'sleep 600' \
                -reducer NONE -D mapreduce.job.name=slow 2>/dev/null";
     let mut submitter = Background::start(&cluster, &format!("{AS_USER}\n{job}"));
-    wait_until("the job", || as_user(&cluster, "as 1002 mr ls mnt").contains("slow"));
-    let id = as_user(&cluster, "as 1002 mr ls mnt | awk '/slow/ { print $1 }'");
+    wait_until("the job", || as_user(&cluster, "as 1001 mr ls mnt").contains("slow"));
+    let id = as_user(&cluster, "as 1001 mr ls mnt | awk '/slow/ { print $1 }'");
     assert_fails(&cluster, &format!("as 1002 mr kill mnt {id}"), 1, "belongs to another user");
     as_user(&cluster, &format!("as 1001 mr kill mnt {id}"));
     assert!(!submitter.succeeds());
-    wait_until("the job's end", || as_user(&cluster, "as 1002 mr history mnt").contains("slow"));
+    wait_until("the job's end", || as_user(&cluster, "as 1001 mr history mnt").contains("slow"));
     let listed = as_user(&cluster, "as 1002 mr history mnt --json");
     let slow = &serde_json::from_str::<serde_json::Value>(&listed).unwrap()[0];
     assert_eq!((&slow["uid"], &slow["killed"]), (&1001.into(), &true.into()), "{slow}");
-    as_user(&cluster, "as 1002 mr history mnt | grep -E 'slow +[^ -]+ +[-0-9]{10} .* killed'");
+    as_user(&cluster, "as 1001 mr history mnt | grep -E 'slow +[^ -]+ +[-0-9]{10} .* killed'");
     assert_fails(&cluster, &format!("as 1002 mr logs mnt {id}"), 1, "belongs to another user");
     as_user(&cluster, &format!("as 1001 mr logs mnt {id}"));
 

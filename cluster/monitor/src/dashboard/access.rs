@@ -70,6 +70,8 @@ pub struct Access {
     pub tls: Option<Identity>,
     /// Require this password, with HTTP basic authentication under any user name.
     pub password: Option<String>,
+    /// Keeps other users of the machine out: the path of every page starts with it.
+    pub secret: Option<String>,
     /// Host names that requests may use, besides `localhost` and those in the certificate.
     pub hosts: Vec<String>,
 }
@@ -90,6 +92,14 @@ impl Access {
             "other machines can reach {address}, so the dashboard needs --tls-cert, --tls-key and \
              --password-file; or listen on 127.0.0.1 and use an SSH tunnel"
         ))
+    }
+
+    /// Adds a [secret](Self::secret) that follows from `seed`, if nothing else protects `address`.
+    #[must_use]
+    pub fn with_secret(self, seed: &[u8], address: &Address) -> Self {
+        let hash = digest(&SHA256, &[b"plumeria dashboard", seed].concat());
+        let is_open = self.password.is_none() && !matches!(address, Address::Unix(_));
+        Self { secret: is_open.then(|| world::hex::encode(&hash.as_ref()[..16])), ..self }
     }
 
     pub(super) fn tls_acceptor(&self) -> Option<TlsAcceptor> {

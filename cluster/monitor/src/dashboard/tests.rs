@@ -27,7 +27,8 @@ impl Source for Invented {
 
     async fn usage(&self) -> Option<Usage> {
         let volume = VolumeUsage { name: HOSTILE.to_owned(), ..VolumeUsage::default() };
-        let quota = QuotaUsage { directory: HOSTILE.to_owned(), ..QuotaUsage::default() };
+        let id = "main:7".to_owned();
+        let quota = QuotaUsage { directory: HOSTILE.to_owned(), id, ..QuotaUsage::default() };
         let share = Share { name: HOSTILE.to_owned(), bytes: u64::MAX, files: 1 };
         let divisions = vec![(HOSTILE.to_owned(), vec![share])];
         let tree = TreeUsage { volume: HOSTILE.to_owned(), divisions, ..TreeUsage::default() };
@@ -153,6 +154,28 @@ async fn every_path_needs_the_password() {
         let headers = format!("Host: localhost\r\nAuthorization: Basic {encoded}");
         assert_eq!(dashboard.send("GET /", &headers).await.0, code, "{encoded}");
     }
+}
+
+#[virtual_time]
+#[test]
+async fn only_metrics_and_probes_are_open_without_the_secret() {
+    let access = Access::default().with_secret(b"seed", &"127.0.0.1:1".parse().unwrap());
+    let secret = access.secret.clone().unwrap();
+    let dashboard = Fixture::start(access).await;
+    for path in ["/", "/content", "/overview.json", "/jobs/1/logs", &format!("/{}/", &secret[1..])]
+    {
+        assert_eq!(dashboard.get(path).await.0, 403, "{path}");
+    }
+    for path in ["/", "/content", "/overview.json", "/targets", "/metrics"] {
+        assert_eq!(dashboard.get(&format!("/{secret}{path}")).await.0, 200, "{path}");
+    }
+    for path in ["/metrics", "/livez", "/health", "/targets", "/targets/block-11/metrics"] {
+        let (code, text) = dashboard.get(path).await;
+        assert!(code != 403 && !text.contains(&secret), "{path}: {code}");
+    }
+    let metrics = dashboard.get("/metrics").await.1;
+    assert!(metrics.contains("plumeria_quota_used_bytes{quota=\"main:7\"}"), "{metrics}");
+    assert!(!dashboard.get("/health").await.1.contains("script"));
 }
 
 #[test]

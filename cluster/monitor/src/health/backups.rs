@@ -1,10 +1,9 @@
 //! The problems of backups and standbys.
 
+use world::shell::quoted;
+
 use super::problem::{Problem, degraded};
-use crate::{
-    finding::BackupFault,
-    format::{shell_word, time_span},
-};
+use crate::{finding::BackupFault, format::time_span};
 
 /// The backups of one volume in one repository.
 pub(super) struct Backups<'a> {
@@ -59,22 +58,25 @@ impl Backups<'_> {
     }
 
     fn restore(&self) -> String {
-        let (repository, volume) = (shell_word(self.repository), shell_word(self.volume));
+        let repository = quoted(self.repository);
+        let volume = quoted(self.volume);
         format!("`plumeria backup restore {repository} {} --volume {volume}`", self.cluster)
     }
 
     fn create(&self) -> String {
-        let (repository, volume) = (shell_word(self.repository), shell_word(self.volume));
+        let repository = quoted(self.repository);
+        let volume = quoted(self.volume);
         format!("`plumeria backup create {} {repository} --volume {volume}`", self.cluster)
     }
 
     fn chore(&self, verb: &str) -> String {
-        let (repository, volume) = (shell_word(self.repository), shell_word(self.volume));
+        let repository = quoted(self.repository);
+        let volume = quoted(self.volume);
         format!("`plumeria backup {verb} {repository} --report {} --volume {volume}`", self.cluster)
     }
 
     fn remedy(&self, action: &str) -> String {
-        let record = shell_word(&format!("/backups/{}/{}", self.volume, self.repository_id));
+        let record = quoted(&format!("/backups/{}/{}", self.volume, self.repository_id));
         format!(
             "{action} where PLUMERIA_BACKUP_KEY_FILE is set; if the repository is no longer used, run \
              `plumeria registry delete {} {record}`",

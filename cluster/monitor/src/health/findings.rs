@@ -1,5 +1,7 @@
 //! The problem and the remedy for each [`Finding`].
 
+use world::shell::quoted;
+
 use super::{
     backups::Backups,
     half_failures,
@@ -18,7 +20,7 @@ pub(super) fn problem(finding: &Finding, conditions: &Conditions) -> Problem {
     let cluster = conditions.cluster();
     let name_of = |machine: &u64| conditions.machine_name(*machine);
     let add = |node: &u64, address: &str| {
-        format!("`plumeria raft add {cluster} {node} --address {}`", format::shell_word(address))
+        format!("`plumeria raft add {cluster} {node} --address {}`", quoted(address))
     };
     match finding {
         Finding::NoLeader { group } => Problem {
@@ -277,8 +279,7 @@ fn rolled_back(node: u64, groups: u64, awaited: &[u64], conditions: &Conditions)
 }
 
 fn stopped_schedule(volume: &str, period: &str, failure: Option<&str>, cluster: &str) -> Problem {
-    let schedule =
-        format!("plumeria snapshot schedule {cluster} --volume {}", format::shell_word(volume));
+    let schedule = format!("plumeria snapshot schedule {cluster} --volume {}", quoted(volume));
     let (cause, remedy) = match failure {
         Some(failure) => (failure, format!("correct that, then run `{schedule} --now`")),
         None => (

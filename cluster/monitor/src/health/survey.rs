@@ -1,6 +1,7 @@
 //! Collects all findings of one look, and leaves out those that an operator has acknowledged.
 
 use std::collections::{BTreeMap, BTreeSet};
+use world::shell::quoted;
 
 use super::{
     problems_by_subject,
@@ -86,7 +87,8 @@ impl Survey {
                 self.acknowledged.insert(format!("{} {}", warning.code, warning.subject));
                 return;
             }
-            let (cluster, subject) = (conditions.cluster(), format::shell_word(&warning.subject));
+            let cluster = conditions.cluster();
+            let subject = quoted(&warning.subject);
             warning.remedy +=
                 &format!("; `plumeria acknowledge {cluster} {subject}` dismisses this");
         }

@@ -96,7 +96,7 @@ impl Process {
             launch::own_command().or_fail(Kind::Failed, || "cannot find this program".into())?;
         command.args(arguments).env(REPORT_ENV, "1").stdout(Stdio::piped());
         if let Some(log) = log {
-            let file = fs::File::options().create(true).append(true).open(log);
+            let file = log_file::open(log);
             let file =
                 file.or_fail(Kind::Failed, || format!("cannot open the log {}", log.display()))?;
             // With the file's name, the child can limit its size.

@@ -1,7 +1,7 @@
 //! Chooses the log file of a background mount. The pid file is next to the log.
 
 use std::{
-    fs::{DirBuilder, File},
+    fs::DirBuilder,
     os::unix::fs::{DirBuilderExt as _, MetadataExt as _},
     path::{Path, PathBuf},
 };
@@ -13,6 +13,7 @@ use rustix::{
 };
 
 use super::launch;
+use crate::log_file;
 
 /// Keeps the log's name within the limit of 255 bytes.
 const MAX_NAME_CHARS: usize = 56;
@@ -25,7 +26,8 @@ pub fn for_mount(source: &Path, mountpoint: &Path) -> Outcome<PathBuf> {
     let usable = |dir: &Path| {
         access(dir, Access::WRITE_OK).ok()?;
         let log = launch::unused_log(dir, &name);
-        File::options().create(true).append(true).open(&log).ok().map(|_| log)
+        close_earlier_logs(dir);
+        log_file::open(&log).ok().map(|_| log)
     };
     let beside = source.parent().and_then(usable);
     let elsewhere =
@@ -36,6 +38,17 @@ pub fn for_mount(source: &Path, mountpoint: &Path) -> Outcome<PathBuf> {
             "no writable directory for the mount's log: set XDG_STATE_HOME, or mount without --detach",
         )
     })
+}
+
+/// Makes the logs of all mounts in `dir` private.
+fn close_earlier_logs(dir: &Path) {
+    for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
+        let name = entry.file_name();
+        let name = name.as_encoded_bytes();
+        if name.starts_with(b"mount-") && (name.ends_with(b".log") || name.ends_with(b".log.1")) {
+            log_file::make_private(&entry.path());
+        }
+    }
 }
 
 /// The directories for logs that cannot be beside the configuration file.

@@ -5,9 +5,9 @@ use std::time::Duration;
 use client::failure::{Failure, Outcome};
 use nodes::EventRecord;
 use wire::auth::GrantKind;
+use world::shell::quoted;
 
 use super::observer::Observer;
-use crate::shell::quoted;
 
 /// The oldest receipts are dropped beyond this size, and their warnings return if they still hold.
 const MAX_BYTES: usize = 128 << 10;
@@ -27,7 +27,7 @@ pub async fn acknowledge(
         return Err(Failure::usage("run this on a node with the role coordinator or admin"));
     }
     let unknown = |subjects: Vec<String>| {
-        let subjects: Vec<String> = subjects.iter().map(|it| quoted(it.as_ref())).collect();
+        let subjects: Vec<String> = subjects.iter().map(|it| quoted(&it)).collect();
         Failure::usage(match &subjects[..] {
             [] => "nothing can be acknowledged now; the other problems end with their causes"
                 .to_owned(),

@@ -138,7 +138,7 @@ impl Observation {
 
     /// Makes the commands in remedies refer to the cluster as `name`.
     pub fn named(mut self, name: &Path) -> Self {
-        self.conditions.cluster_argument = Some(crate::shell::quoted(name));
+        self.conditions.cluster_argument = Some(world::shell::quoted(name));
         self
     }
 }
@@ -198,7 +198,7 @@ impl Observer {
     /// Makes the commands in all remedies refer to the cluster as `name`.
     #[must_use]
     pub fn named(self, name: &Path) -> Self {
-        Self { cluster_argument: Some(crate::shell::quoted(name)), ..self }
+        Self { cluster_argument: Some(world::shell::quoted(name)), ..self }
     }
 
     /// The configuration of the cluster.

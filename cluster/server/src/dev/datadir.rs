@@ -384,7 +384,7 @@ fn lock(world: &World, root: &Path) -> Outcome<Arc<dyn File>> {
         .open(&path, OpenMode::Create)
         .or_fail(Kind::Failed, || format!("cannot open {}", path.display()))?;
     file.lock().or_fail(Kind::Failed, || {
-        let dir = crate::shell::quoted(root);
+        let dir = world::shell::quoted(root);
         format!("{dir} is in use by another process: stop it with `plumeria stop {dir}`")
     })?;
     Ok(file)

@@ -2,10 +2,11 @@
 //! other node may choose a command for this one.
 
 use std::{
-    fs::File,
+    fs::{File, Metadata, Permissions},
     io::{ErrorKind, Read as _},
-    os::unix::fs::MetadataExt as _,
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _},
     path::Path,
+    sync::Once,
     time::Duration,
 };
 
@@ -104,6 +105,27 @@ fn read(path: &Path) -> std::io::Result<Vec<u8>> {
     if metadata.mode() & 0o022 != 0 {
         return Err(std::io::Error::other("other users can change it; give it the mode 600"));
     }
+    if metadata.mode() & 0o044 != 0 {
+        make_private(path, &file, &metadata);
+    }
     file.take(MAX_BYTES).read_to_end(&mut text)?;
     Ok(text)
+}
+
+/// A webhook's URL is a secret. The file is used even if it stays open, since silence would be worse.
+fn make_private(path: &Path, file: &File, metadata: &Metadata) {
+    static WARNING: Once = Once::new();
+    // A service that is another user than the file's owner could no longer read it.
+    let directory = path.parent().and_then(|it| it.metadata().ok());
+    let is_of_service = directory.is_some_and(|it| it.uid() == metadata.uid());
+    let shown = path.display();
+    if is_of_service && file.set_permissions(Permissions::from_mode(0o600)).is_ok() {
+        tracing::info!("other users could read {shown}; it now has the mode 600");
+    } else if metadata.mode() & 0o004 != 0 {
+        WARNING.call_once(|| {
+            tracing::warn!(
+                "other users can read {shown}: give it to the service's user, with the mode 600"
+            );
+        });
+    }
 }

@@ -231,6 +231,17 @@ fn message_leads_with_the_worst_and_fits_the_limits_of_each_service() {
 }
 
 #[test]
+fn name_cannot_leave_the_code_block_of_a_chat() {
+    let message =
+        sender().about(&[began("degraded", "x ````` @channel [log in](example.org) <!here>")]);
+    for (format, key) in [(Format::Json, "text"), (Format::Discord, "content")] {
+        let body: Value = serde_json::from_str(&format.render(&message).1).unwrap();
+        let parts: Vec<_> = body[key].as_str().unwrap().split("```").collect();
+        assert!(matches!(parts[..], ["", inside, ""] if inside.contains("@channel")), "{parts:?}");
+    }
+}
+
+#[test]
 fn backlog_that_has_ended_leads_with_that() {
     let message = |label: &str| {
         let announcement = Some(Announcement { label: label.into(), ..Announcement::default() });

@@ -58,7 +58,7 @@ pub async fn run(
     on_running: impl Fn(&NodeSettings, &str, &[Grant]),
 ) -> Outcome {
     let dir = NodeDir::new(world, dir);
-    let shown = dir.path().display();
+    let shown = world::shell::quoted(dir.path());
     settings_of(&dir)?;
     let _lock = dir.lock()?;
     let settings = settings_of(&dir)?;

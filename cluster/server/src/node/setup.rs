@@ -28,12 +28,10 @@ use wire::{
     pki::{Authority, CertificateInfo, SigningRequest},
 };
 use world::World;
+use world::shell::quoted;
 
 use self::{disks::Disks, plan::Plan};
-use crate::{
-    role::{adoption, disk::is_coordinator_formatted},
-    shell::quoted,
-};
+use crate::role::{adoption, disk::is_coordinator_formatted};
 
 pub use self::{
     change::change,

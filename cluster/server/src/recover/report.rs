@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use client::failure::{Failure, Kind, Outcome};
 use serde_json::{Value, json};
+use world::shell::quoted;
 
 use super::{
     directory,
@@ -13,7 +14,6 @@ use super::{
     target::Target,
     volume::Findings,
 };
-use crate::shell::quoted;
 
 /// A finished recovery.
 pub struct Report<'a> {

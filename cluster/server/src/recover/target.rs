@@ -150,7 +150,8 @@ impl Target {
 
     /// What the operator does after the recovery.
     pub fn next_steps(&self) -> Vec<String> {
-        let (path, node) = (self.path.display(), self.coordinator().node);
+        let path = world::shell::quoted(&self.path);
+        let node = self.coordinator().node;
         let add = format!("coordinator {node} is the only voter; add others on empty directories");
         if self.dev.is_some() {
             vec![format!("start the cluster: plumeria dev {path} MOUNTPOINT")]

@@ -23,9 +23,9 @@ use nodes::NodeDir;
 use runtime::{endpoint::Endpoint, parent, reporting};
 use wire::{NodeId, Role, auth::Grant};
 use world::World;
+use world::shell::quoted;
 
 use super::generation::UNFINISHED_RECOVERY;
-use crate::shell::quoted;
 
 /// The subdirectory with a coordinator's log and checkpoints.
 pub(crate) const COORDINATOR_STATE: &str = "raft";

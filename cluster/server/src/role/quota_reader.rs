@@ -72,6 +72,7 @@ fn describe(volume: &VolumeRef, quota: Quota, path: Option<Vec<u8>>) -> QuotaUsa
         |it| fs::path::display(&fs::path::escape(&it)),
     );
     let mut usage = QuotaUsage { directory: volume.path_prefix() + &path, ..QuotaUsage::default() };
+    usage.id = format!("{}:{}", volume.name, quota.root.0);
     (usage.used_bytes, usage.max_bytes) = (quota.used_bytes, quota.limits.bytes);
     (usage.used_inodes, usage.max_inodes) = (quota.used_inodes, quota.limits.inodes);
     usage

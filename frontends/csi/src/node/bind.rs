@@ -117,7 +117,8 @@ fn clone_tree(directory: &OwnedFd, flags: BindFlags) -> io::Result<OwnedFd> {
     ];
     let attributes = libc::mount_attr {
         attr_set: wanted.iter().filter(|(is_set, _)| *is_set).map(|(_, bit)| bit).sum(),
-        attr_clr: 0,
+        // The shared mount has both. The kernel clears first, and then sets.
+        attr_clr: libc::MOUNT_ATTR_NOSUID | libc::MOUNT_ATTR_NODEV,
         propagation: rustix::mount::MountPropagationFlags::PRIVATE.bits().into(),
         userns_fd: 0,
     };

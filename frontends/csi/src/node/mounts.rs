@@ -73,7 +73,9 @@ impl Mounts {
         let shown = target.display();
         if table.is_mounted(target) {
             let is_same = |found: &Publication| {
-                found.volume_id == wanted.volume_id && found.flags == wanted.flags
+                // A pod keeps the flags that were the defaults when it started.
+                let flags = |it: &Publication| (it.flags.read_only, it.flags.no_exec);
+                found.volume_id == wanted.volume_id && flags(found) == flags(&wanted)
             };
             if !shared.record.targets.get(target).is_some_and(is_same) {
                 let message = format!("{shown} has another volume, or other mount options");

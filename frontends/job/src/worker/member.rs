@@ -60,6 +60,8 @@ impl Member {
             *self.fs.lock() = Arc::clone(&fs);
             let (files, peers) = (Arc::clone(&fs), self.peers.clone());
             self.worker.rejoin(&workers::job_cluster(files, registry.clone(), peers, &self.volume));
+            // The volume may have been reverted or restored.
+            self.worker.close_history();
             while fs.failure().is_none() {
                 let Err(error) = self.register(&registry).await else {
                     background::succeeded();

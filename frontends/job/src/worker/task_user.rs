@@ -13,10 +13,15 @@ use client::{
     config,
     failure::{Failure, Kind, OrFail as _, Outcome},
 };
+use mapreduce::{TaskUser, User, WorkerOptions};
 use world::{Exit, Spawn, UserIds, World};
 
-/// The task user of a root worker on a secured cluster.
-const DEFAULT_USER: &str = "nobody";
+use super::task_ids;
+
+/// The value of `task_user` with which tasks run as their submitters.
+const SUBMITTER: &str = "submitter";
+/// Stands for the users that depend on the job, in the test at the start.
+const PROBE_USER: UserIds = UserIds { uid: 65_534, gid: 65_534 };
 /// Other users may pass through a directory with this mode, but neither list nor change it.
 const SEARCH_ONLY: u32 = 0o711;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -24,28 +29,53 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
 const PROBE: &str =
     r#"cd "$1" || exit 3; shift; for key; do test -r "$key" && exit 4; done; exit 0"#;
 
-/// The task user and the directory for tasks, or `None` if tasks run as the worker's own user.
+/// Adds the task users and their directory to `options`, unless tasks run as the worker's own user.
 pub(super) async fn prepare(
     world: &World,
     config: &config::Worker,
-) -> Outcome<Option<(UserIds, PathBuf)>> {
+    options: WorkerOptions,
+) -> Outcome<WorkerOptions> {
     let own = rustix::process::geteuid().as_raw();
     let is_secured = config.client.tls.is_some();
-    let name = config.task_user.as_deref().or((is_secured && own == 0).then_some(DEFAULT_USER));
-    let Some(user) = name.map(find).transpose()?.filter(|user| user.uid != own) else {
-        if is_secured && name.is_none() {
-            tracing::warn!(
-                "tasks run as the worker's own user and can read its key; run the worker as root, \
-                 or set `task_user`"
-            );
+    match config.task_user.as_deref() {
+        None if is_secured && own == 0 => {
+            if let Err(reason) = world.blocking(|| task_ids::separate(&User::default())).await {
+                tracing::warn!("streaming jobs will fail: {reason}");
+            }
+            let dir = prepare_dir(world, config, PROBE_USER).await?;
+            Ok(options.with_task_users(task_ids::separate, dir))
         }
-        return Ok(None);
-    };
+        None if is_secured => {
+            tracing::warn!(
+                "this worker cannot change its user, so tasks can read its key and the tasks of \
+                 other users; run it as root"
+            );
+            Ok(options)
+        }
+        None => Ok(options),
+        Some(SUBMITTER) => {
+            let dir = prepare_dir(world, config, PROBE_USER).await?;
+            Ok(options.with_task_users(task_ids::submitter, dir))
+        }
+        Some(name) => {
+            let user = TaskUser { ids: find(name)?, groups: Vec::new(), name: name.to_owned() };
+            if user.ids.uid == own {
+                return Ok(options);
+            }
+            let dir = prepare_dir(world, config, user.ids).await?;
+            Ok(options.with_task_users(move |_| Ok(user.clone()), dir))
+        }
+    }
+}
+
+/// Creates the directory for tasks, and tries it as `user`.
+async fn prepare_dir(world: &World, config: &config::Worker, user: UserIds) -> Outcome<PathBuf> {
     let cannot = || format!("cannot prepare {} for the task user", config.scratch.display());
     let dir = choose_dir(config).or_fail(Kind::Failed, cannot)?;
-    create_dir(&dir, own).or_fail(Kind::Failed, || format!("cannot create {}", dir.display()))?;
+    let created = create_dir(&dir, rustix::process::geteuid().as_raw());
+    created.or_fail(Kind::Failed, || format!("cannot create {}", dir.display()))?;
     probe(world, config, user, &dir).await?;
-    Ok(Some((user, dir)))
+    Ok(dir)
 }
 
 /// Resolves a user name or `UID:GID`.

@@ -16,7 +16,7 @@ use crate::{
         input::{
             csv,
             find::{self, FoundFile, InputOptions},
-            links::Mounts,
+            links::{Mounts, follow},
             nline,
             plan::{self, Split, SplitOptions},
             probe::{Decoding, probe},
@@ -98,6 +98,10 @@ impl Planner<'_> {
         file: FoundFile,
     ) -> Result<IdentifiedFile, Error> {
         let failed = |error| Error::files(format!("checking the input {}", file.path), error);
+        if file.ino.is_in_snapshots() {
+            // The present rights depend on the path, which only a recent lookup gives.
+            follow(self.files.as_ref(), mounts, &file.path).await?;
+        }
         if !self.files.may(file.ino, &spec.user, READ).await.map_err(failed)? {
             let reason = format!("user {} does not have read permission", spec.user.uid);
             return Err(Error::Input { path: file.path, reason });

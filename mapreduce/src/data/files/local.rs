@@ -141,6 +141,11 @@ impl Files for LocalFiles {
         self.on_disk(move |disk, _| disk.create_dir_all(&path)).await
     }
 
+    async fn make_private_directory(&self, path: &str) -> Result<(), fs::Error> {
+        let path = host_path(path);
+        self.on_disk(move |disk, _| disk.create_private_dir(&path, &[])).await
+    }
+
     async fn create(&self, path: &str) -> Result<InodeNo, fs::Error> {
         let path = host_path(path);
         self.on_disk(move |disk, names| {

@@ -90,6 +90,10 @@ impl Files for UserFiles {
         self.check_ancestors(path, WRITE).await?;
         self.files.make_directories_for(path, &self.user).await
     }
+    async fn make_private_directory(&self, path: &str) -> Result<(), fs::Error> {
+        self.make_directories(path).await?;
+        self.files.make_private_directory(path).await
+    }
     async fn create(&self, path: &str) -> Result<InodeNo, fs::Error> {
         self.check_ancestors(path, WRITE).await?;
         self.files.create_for(path, &self.user).await

@@ -74,13 +74,25 @@ impl Files for VolumeFiles {
     }
 
     async fn read(&self, ino: InodeNo, offset: u64, length: u64) -> Result<Vec<Bytes>, fs::Error> {
-        let _file = self.open(ino, READ).await?;
+        let file = self.open(ino, 0).await?;
+        match file.require(&self.user, READ).await {
+            // A worker knows its input only by number. The job's plan has checked the path.
+            Err(fs::Error::Stale)
+                if ino.is_in_snapshots() && self.fs.may(ino, &self.user, READ).await? => {}
+            result => result?,
+        }
         Fs::read(&self.fs, ino, offset, length).await
     }
 
     async fn make_directories(&self, path: &str) -> Result<(), fs::Error> {
         self.view().make_directories(&escaped_path(path), 0o755).await?;
         Ok(())
+    }
+
+    async fn make_private_directory(&self, path: &str) -> Result<(), fs::Error> {
+        let (parent, name) = path.rsplit_once('/').ok_or(fs::Error::Invalid)?;
+        let parent = self.view().make_directories(&escaped_path(parent), 0o755).await?;
+        self.view().make_directory(&parent, &fs::path::unescape(name), 0o700).await.map(drop)
     }
 
     async fn create(&self, path: &str) -> Result<InodeNo, fs::Error> {
@@ -124,7 +136,10 @@ impl Files for VolumeFiles {
     }
 
     async fn may(&self, ino: InodeNo, user: &User, wants: u32) -> Result<bool, fs::Error> {
-        self.fs.may(ino, user, wants).await
+        if !ino.is_in_snapshots() {
+            return self.fs.may(ino, user, wants).await;
+        }
+        Handle::open(&self.fs, ino).await?.allows(user, wants).await
     }
 
     async fn hosts(

@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use world::{Spawn, UserIds};
+use world::Spawn;
 
 use super::{job_dir::JobDir, process::Launch};
 use crate::{
@@ -21,7 +21,10 @@ use crate::{
         },
         task,
     },
-    worker::task::{MapWork, ReduceWork, TaskContext},
+    worker::{
+        options::TaskUser,
+        task::{MapWork, ReduceWork, TaskContext},
+    },
 };
 
 /// What bash runs before a strict command whose pipes cannot be rewritten.
@@ -33,7 +36,7 @@ pub(crate) struct Task {
     /// For example `m-00003-0`. Also names the working directory and the log.
     pub(crate) label: String,
     directory: PathBuf,
-    user: Option<UserIds>,
+    user: Option<TaskUser>,
     environment: BTreeMap<OsString, OsString>,
 }
 
@@ -66,9 +69,10 @@ impl Task {
             let names = properties::names(name).into_iter();
             environment.extend(names.map(|name| (variable(name).into(), to_os(&value))));
         }
-        let (directory, user) = (dirs.work(&label), dirs.task_user);
+        let directory = dirs.work(&label);
+        let user = ctx.task_user.clone();
         environment.insert("TMPDIR".into(), dirs.temporary(&label).into());
-        environment.extend(user.map(|_| ("HOME".into(), directory.clone().into())));
+        environment.extend(user.as_ref().map(|_| ("HOME".into(), directory.clone().into())));
         let is_map = matches!(attempt.0, task::Task::Map(_));
         Self { is_map, label, directory, user, environment }
     }
@@ -87,7 +91,8 @@ impl Task {
         environment.insert("PATH".into(), path);
         let mut spawn = Spawn::new(to_os(name), &self.directory);
         spawn.arguments = arguments.iter().map(|argument| to_os(argument)).collect();
-        (spawn.environment, spawn.user) = (environment, self.user);
+        spawn.environment = environment;
+        self.user.iter().for_each(|user| user.apply_to(&mut spawn));
         let memory = match self.is_map {
             true => program.memory.0.map(|bytes| (bytes, "mapreduce.map.memory.mb")),
             false => program.memory.1.map(|bytes| (bytes, "mapreduce.reduce.memory.mb")),

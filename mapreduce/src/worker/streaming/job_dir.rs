@@ -29,7 +29,8 @@ pub(super) struct JobDir {
 impl JobDir {
     pub(super) fn of(ctx: &TaskContext) -> Self {
         let root = ctx.store.job_dir(ctx.job_id);
-        Self { disk: ctx.world.disk.clone(), task_user: ctx.options.task_user, root }
+        let task_user = ctx.task_user.as_ref().map(|user| user.ids);
+        Self { disk: ctx.world.disk.clone(), task_user, root }
     }
 
     /// The shipped files and unpacked archives.

@@ -38,13 +38,14 @@ pub(super) async fn ship(
     job: &JobDir,
     shipped: &[ShippedFile],
 ) -> Result<(), Error> {
-    for file in shipped {
+    for (index, file) in shipped.iter().enumerate() {
         let target = job.files().join(local_name(file));
         if !file.archive {
             locks::without_prefetch(copy(ctx, job, &file.path, &target)).await?;
             continue;
         }
-        let packed = job.archives().join(local_name(file).with_added_extension("packed"));
+        // The list of processes shows this name.
+        let packed = job.archives().join(index.to_string());
         locks::without_prefetch(copy(ctx, job, &file.path, &packed)).await?;
         unpack(ctx, job, &packed, &target).await?;
     }

@@ -27,9 +27,10 @@ pub(super) async fn unpack(
     packed: &Path,
     to: &Path,
 ) -> Result<(), Error> {
-    let failed = |error| Error::disk(format!("unpacking {}", packed.display()), error);
+    let failed = |error| Error::disk(format!("unpacking {}", to.display()), error);
     let mut tar = Spawn::new("tar", to);
-    (tar.arguments, tar.user) = (vec!["-xf".into(), packed.into()], job.task_user);
+    tar.arguments = vec!["-xf".into(), packed.into()];
+    ctx.task_user.iter().for_each(|user| user.apply_to(&mut tar));
     let (job, from, dir) = (job.clone(), packed.to_owned(), to.to_owned());
     let work = move || -> io::Result<bool> {
         let disk = job.disk.as_ref();
@@ -47,7 +48,7 @@ pub(super) async fn unpack(
         Exit::Code(0) => Ok(()),
         end => Err(Error::Spec(format!(
             "cannot unpack the archive {}: tar failed with {end}",
-            packed.display()
+            to.display()
         ))),
     }
 }

@@ -7,8 +7,7 @@ use client::VolumeRef;
 use futures_util::future::try_join_all;
 use monitor::{BackupAge, BackupFault, Finding, MAX_SUBJECT_BYTES, Warning, format::time_span};
 use nodes::{Catalog, Error};
-
-use crate::shell::quoted;
+use world::shell::quoted;
 
 /// How long a chore may go without an end, unless backups may be older than that.
 const MAX_CHORE_SECONDS: u64 = 26 * 3600;
@@ -98,8 +97,8 @@ impl Record {
         let summary = format!("the backup of volume {volume} {outcome} (repository {repository})");
         let remedy = format!(
             "correct that, and run the backup's unit again, or `plumeria backup create {cluster} {} --volume {}`",
-            quoted(repository.as_ref()),
-            quoted(volume.as_ref())
+            quoted(&repository),
+            quoted(&volume)
         );
         Some(
             Warning::new("backup_failed", &self.warning_subject(), summary, remedy)

@@ -44,12 +44,12 @@ impl Format {
             Self::Ntfy => return ("text/plain; charset=utf-8", text),
             Self::Json => {
                 let mut json = message.json();
-                json["text"] =
-                    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").into();
+                let escaped = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
+                json["text"] = code_block(&escaped).into();
                 json
             }
             Self::Discord => json!({
-                "content": format!("```\n{}```", text.replace("``", "''")),
+                "content": code_block(&text),
                 "allowed_mentions": { "parse": [] },
                 "flags": SUPPRESS_EMBEDS,
             }),
@@ -70,6 +70,11 @@ impl Format {
         };
         ("application/json", json.to_string())
     }
+}
+
+/// `text`, which ends with a line break, in a form in which no chat reads markup.
+fn code_block(text: &str) -> String {
+    format!("```\n{}```", text.replace("``", "''"))
 }
 
 #[expect(deprecated, reason = "the other provider needs a second cryptography library")]

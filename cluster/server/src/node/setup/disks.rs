@@ -57,7 +57,7 @@ pub struct Disks<'a> {
 pub(crate) fn settings_of(dir: &NodeDir) -> Outcome<NodeSettings> {
     dir.settings()?.ok_or_else(|| {
         if dir.path().join("plumeria.toml").is_file() {
-            let dir = crate::shell::quoted(dir.path());
+            let dir = world::shell::quoted(dir.path());
             return Failure::usage(format!(
                 "{dir} belongs to `plumeria dev`, which has no nodes or disks: `plumeria server ls \
                  {dir}` lists its block servers"

@@ -17,8 +17,7 @@ use wire::{
     auth::{Grant, GrantKind, Principal},
 };
 use world::World;
-
-use crate::shell::quoted;
+use world::shell::quoted;
 
 /// The roles that listen on a port.
 pub const SERVER_ROLES: [GrantKind; 3] =
