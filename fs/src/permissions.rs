@@ -39,6 +39,25 @@ pub struct User {
     pub umask: u32,
 }
 
+/// A user whose groups may be costly to find.
+pub trait Reader: Sync {
+    /// The user ID.
+    fn uid(&self) -> u32;
+
+    /// The user with all groups.
+    fn user(&self) -> User;
+}
+
+impl Reader for User {
+    fn uid(&self) -> u32 {
+        self.uid
+    }
+
+    fn user(&self) -> User {
+        self.clone()
+    }
+}
+
 impl User {
     /// The identity with which this user creates inodes.
     #[must_use]

@@ -124,10 +124,25 @@ impl Process {
         Credentials::or_request(self)
     }
 
+    /// A user as whom the caller may use files. It is much faster than [`Self::credentials`].
+    #[must_use]
+    pub fn uid(self) -> u32 {
+        let Some(task) = self.task().filter(|_| self.caller == Self::UNKNOWN.caller) else {
+            return self.caller.uid;
+        };
+        // The owner is the effective user. Root may be a kernel thread, or act for another user.
+        let effective = rustix::fs::stat(task.directory()).ok().map(|it| it.st_uid);
+        let exact = || {
+            let status = task.status().filter(|it| it.field("Kthread") == "0")?;
+            Some(status.numbers("Uid").nth(3)? as u32)
+        };
+        effective.filter(|uid| *uid != 0).or_else(exact).unwrap_or(self.caller.uid)
+    }
+
     /// Whether the caller is root or the daemon's user. Fallback: the user of the request.
     #[must_use]
     pub fn owns_mount(self) -> bool {
-        [0, rustix::process::geteuid().as_raw()].contains(&self.credentials().uid)
+        [0, rustix::process::geteuid().as_raw()].contains(&self.uid())
     }
 
     /// Whether the caller sees a mount of `connection` without `nosuid`. Fallback: yes.

@@ -26,9 +26,16 @@ impl Prefetcher {
         self.fetch_free(&around(ino, REGION_INODES)).await;
     }
 
-    /// Locks and loads `ino` and its neighbours, as far as no other mount is changing them.
+    /// Locks and loads `ino` and its neighbours, and takes them from another mount after repeated misses.
     pub(crate) async fn prefetch_neighbourhood(&self, ino: InodeNo) {
-        self.fetch_free(&around(ino, NEIGHBOURHOOD_INODES)).await;
+        let now = self.ctx.world.clock.now();
+        let is_isolated =
+            self.ctx.state.lock().prefetch.record_entry_miss(ino, Mode::Shared, now) == 1;
+        let inos = around(ino, NEIGHBOURHOOD_INODES);
+        self.fetch_free(&inos).await;
+        if !is_isolated && !self.missing_inodes(&[ino], Mode::Shared).is_empty() {
+            let _ = self.fetch_inodes(&inos, Mode::Shared).await;
+        }
     }
 
     async fn fetch_free(&self, inos: &[InodeNo]) {

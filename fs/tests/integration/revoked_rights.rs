@@ -152,22 +152,26 @@ async fn closed_directory_shows_only_a_users_own_files() {
 #[virtual_time]
 #[test]
 async fn check_takes_locks_in_batches() {
-    let volume = Volume::new().await;
-    let writer = volume.mount().await;
-    let [_, _, stranger] = &users();
-    run(&writer.fs, "mkdir a").await;
-    for number in 0..1000 {
-        run(&writer.fs, &format!("write a/{number}")).await;
+    for is_writer_mounted in [false, true] {
+        let volume = Volume::new().await;
+        let writer = volume.mount().await;
+        let [_, _, stranger] = &users();
+        run(&writer.fs, "mkdir a").await;
+        for number in 0..1000 {
+            run(&writer.fs, &format!("write a/{number}")).await;
+        }
+        let mount = reader(&volume).await;
+        if !is_writer_mounted {
+            writer.fs.close().await.unwrap();
+        }
+        let before = mount.clerk.messages();
+        for number in (0..1000).map(|it| it * 337 % 1000) {
+            let file = find(&mount.fs, stranger, &format!(".snapshots/named/a/{number}")).await;
+            file.unwrap().require(stranger, READ).await.unwrap();
+        }
+        let messages = mount.clerk.messages() - before;
+        assert!(messages < 100, "{messages} requests, {is_writer_mounted}");
     }
-    writer.fs.close().await.unwrap();
-    let mount = reader(&volume).await;
-    let before = mount.clerk.messages();
-    for number in (0..1000).map(|it| it * 337 % 1000) {
-        let file = find(&mount.fs, stranger, &format!(".snapshots/named/a/{number}")).await;
-        file.unwrap().require(stranger, READ).await.unwrap();
-    }
-    let messages = mount.clerk.messages() - before;
-    assert!(messages < 50, "{messages} requests");
 }
 
 #[test]

@@ -1,30 +1,48 @@
 //! The checks below `.snapshots` that the kernel cannot make, since it knows only the old rights.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use fs::{
     Fs, SETGID, SETUID,
-    permissions::{READ, SEARCH, User},
+    permissions::{READ, Reader, SEARCH, User},
 };
-use fuse::{Capability, Errno, Ino, OpenFlags, Result};
+use fuse::{Capability, Errno, Ino, OpenFlags, Process, Result};
 
 use super::{MountedFs, calling_process};
 use crate::convert::ino_in;
 
-impl MountedFs {
-    /// The caller, as root if it may read every file.
-    fn reader() -> User {
-        let caller = calling_process().credentials();
+/// The caller of the running request.
+struct Caller {
+    process: Process,
+    uid: OnceLock<u32>,
+}
+
+impl Caller {
+    fn current() -> Self {
+        Self { process: calling_process(), uid: OnceLock::new() }
+    }
+}
+
+impl Reader for Caller {
+    fn uid(&self) -> u32 {
+        *self.uid.get_or_init(|| self.process.uid())
+    }
+
+    /// Root if it may read every file.
+    fn user(&self) -> User {
+        let caller = self.process.credentials();
         let uid = if caller.has(Capability::ReadAll) { 0 } else { caller.uid };
         User { uid, gid: u32::MAX, groups: caller.groups, umask: 0 }
     }
+}
 
+impl MountedFs {
     /// See [`Fs::require_present_rights`].
     pub(super) async fn require_present_rights(&self, ino: Ino, wants: u32) -> Result<()> {
         if !ino_in(ino).is_in_snapshots() {
             return Ok(());
         }
-        let user = &Self::reader();
+        let user = &Caller::current();
         let check =
             |fs: Arc<Fs>| async move { fs.require_present_rights(user, ino_in(ino), wants).await };
         self.stale.check(Box::pin(self.sessions.retry(&[], check)).await)
@@ -41,7 +59,7 @@ impl MountedFs {
             fs::Lookup::Found(entry) => Some(&entry.attributes),
             fs::Lookup::Absent { .. } => None,
         };
-        let user = &Self::reader();
+        let user = &Caller::current();
         let check = |fs: Arc<Fs>| async move {
             fs.require_present_search(user, ino_in(directory), found).await
         };

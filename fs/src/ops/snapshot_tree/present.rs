@@ -15,7 +15,7 @@ use crate::{
         version::Version,
     },
     ops::acl,
-    permissions::User,
+    permissions::Reader,
     prefetch::{region::neighbourhood, without_lock_prefetch},
     txn::{Stop, Tx},
 };
@@ -36,8 +36,8 @@ pub(super) struct Rights {
 }
 
 impl Rights {
-    pub(super) fn allow(&self, user: &User, wants: u32) -> bool {
-        user.is_granted(self.uid, self.gid, self.mode, &self.acl, wants)
+    pub(super) fn allow(&self, reader: &dyn Reader, wants: u32) -> bool {
+        reader.user().may(self.uid, self.gid, self.mode, &self.acl, wants)
     }
 }
 
@@ -139,15 +139,15 @@ impl Fs {
         };
         if !is_held() {
             Box::pin(self.prefetcher.prefetch_neighbourhood(ino)).await;
+            if is_blocked().await {
+                return Err(Error::SilentHolder);
+            }
         }
         let found_silent = async {
             while !is_blocked().await {
                 self.ctx.world.clock.sleep(SILENCE_POLL_INTERVAL).await;
             }
         };
-        if is_blocked().await {
-            return Err(Error::SilentHolder);
-        }
         tokio::select! {
             biased;
             result = without_lock_prefetch(self.driver.run(read)) => result,

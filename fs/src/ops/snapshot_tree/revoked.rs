@@ -8,7 +8,7 @@ use crate::{
     error::Error,
     fs::Fs,
     layout::geometry::InodeNo,
-    permissions::{SEARCH, User, WRITE},
+    permissions::{Reader, SEARCH, WRITE},
     snapshots::origins::Origin,
     types::{Attributes, Kind},
 };
@@ -25,17 +25,17 @@ impl Fs {
     #[world::compile_once]
     pub async fn require_present_rights(
         &self,
-        user: &User,
+        user: &dyn Reader,
         ino: InodeNo,
         wants: u32,
     ) -> Result<(), Error> {
-        let Some((id, inner)) = ino.split_snapshot().filter(|_| user.uid != 0) else {
+        let Some((id, inner)) = ino.split_snapshot().filter(|_| user.uid() != 0) else {
             return Ok(());
         };
         let snapshot = self.snapshot_tree().snapshot(id).await?;
         let old = snapshot.named(inner).await?.ok_or(Error::Stale)?;
         // The second test admits an owner whom the mount cannot identify.
-        if old.rights.uid == user.uid || old.rights.mode & (wants * 0o011) == 0 {
+        if old.rights.uid == user.uid() || old.rights.mode & (wants * 0o011) == 0 {
             return Ok(());
         }
         Box::pin(Check { fs: self, snapshot: &snapshot, ino, user }.run(old, wants)).await
@@ -48,11 +48,11 @@ impl Fs {
     /// As [`Self::require_present_rights`].
     pub async fn require_present_search(
         &self,
-        user: &User,
+        user: &dyn Reader,
         directory: InodeNo,
         found: Option<&Attributes>,
     ) -> Result<(), Error> {
-        let is_exempt = found.is_some_and(|it| it.uid == user.uid || it.kind == Kind::Directory);
+        let is_exempt = found.is_some_and(|it| it.kind == Kind::Directory || it.uid == user.uid());
         if is_exempt || !directory.is_in_snapshots() {
             return Ok(());
         }
@@ -66,7 +66,7 @@ struct Check<'a> {
     snapshot: &'a Fs,
     /// The file's number below `.snapshots`.
     ino: InodeNo,
-    user: &'a User,
+    user: &'a dyn Reader,
 }
 
 impl Check<'_> {
@@ -87,7 +87,7 @@ impl Check<'_> {
         for old in &path {
             let is_last = old.ino == file.ino;
             let wants = if is_last { wants } else { SEARCH };
-            let is_own = old.rights.uid == self.user.uid;
+            let is_own = old.rights.uid == self.user.uid();
             let keeps = |now: &Named| {
                 require(is_own || now.rights == old.rights || now.rights.allow(self.user, wants))
             };
