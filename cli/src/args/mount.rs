@@ -14,6 +14,7 @@ Mount options (-o):
   outage_timeout=D       calls wait this long while the cluster is unreachable (default 15m)
   hard, soft             calls wait without a limit, or fail as soon as the lease ends
   suid, dev              honour setuid programs and device files (default: nosuid, nodev)
+  allow_suid, allow_dev  the same for mount(8), fstab and mount units, which drop suid and dev
   noexec                 as in mount(8); `user` implies it
   noatime                always in effect, also with atime or relatime: reads update no access times
   nodiratime, lazytime   as in mount(8); Plumeria always behaves this way

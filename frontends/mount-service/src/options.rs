@@ -174,8 +174,9 @@ impl MountOptions {
         match option {
             "ro" | "rw" => self.read_only = option == "ro",
             "sync" | "dirsync" | "async" => self.synchronous = option != "async",
-            "nosuid" | "suid" => self.deny(Restriction::Suid, option == "nosuid"),
-            "nodev" | "dev" => self.deny(Restriction::Devices, option == "nodev"),
+            // `mount(8)` does not pass `suid` and `dev` on.
+            "nosuid" | "suid" | "allow_suid" => self.deny(Restriction::Suid, option == "nosuid"),
+            "nodev" | "dev" | "allow_dev" => self.deny(Restriction::Devices, option == "nodev"),
             "noexec" | "exec" => self.deny(Restriction::Programs, option == "noexec"),
             "nodiratime" | "diratime" => self.extra.no_dir_atime = option == "nodiratime",
             "lazytime" | "nolazytime" => self.extra.lazy_time = option == "lazytime",
@@ -329,6 +330,7 @@ mod tests {
     fn user_implies_nosuid_nodev_noexec() {
         assert_eq!(read("user"), read("nosuid,nodev,noexec"));
         assert_eq!(read("user,exec"), read("nosuid,nodev"));
+        assert_eq!(read("allow_suid,allow_dev").unwrap().without, []);
         assert_eq!(read("suid,dev,owner"), read("defaults"));
     }
 }

@@ -16,7 +16,7 @@ use rustix::{
     process::{getegid, geteuid, getgroups},
 };
 
-use crate::node::{Node, explained};
+use crate::node::Node;
 
 const ACLS: [&[u8]; 2] = [fs::permissions::ACCESS_ACL, fs::permissions::DEFAULT_ACL];
 /// Linux's limit on a value, and on the list of names.
@@ -90,7 +90,12 @@ pub(crate) fn xattrs(node: &Node) -> io::Result<BTreeMap<Vec<u8>, Vec<u8>>> {
         let mut value = vec![0; MAX_XATTR_BYTES];
         match getxattr(&path, name, &mut value[..]) {
             Err(Errno::ACCESS | Errno::NODATA) => {}
-            length => drop(all.insert(name.to_vec(), value[..length.map_err(explained)?].to_vec())),
+            length => {
+                drop(all.insert(
+                    name.to_vec(),
+                    value[..length.map_err(|it| node.explained(it))?].to_vec(),
+                ))
+            }
         }
     }
     Ok(all)

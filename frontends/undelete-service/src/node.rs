@@ -5,7 +5,10 @@ use std::{
     ffi::{OsStr, OsString},
     fs::{File, Metadata},
     io,
-    os::fd::{AsFd, BorrowedFd, OwnedFd},
+    os::{
+        fd::{AsFd, BorrowedFd, OwnedFd},
+        unix::fs::MetadataExt as _,
+    },
     path::{Path, PathBuf},
 };
 
@@ -20,16 +23,6 @@ const UPLOADS: &str = ".plumeria-uploads";
 /// Whether `name` is temporary, from a restore or an upload. A snapshot may have caught it.
 pub(crate) fn is_reserved(name: &OsStr) -> bool {
     name.as_encoded_bytes().starts_with(RESERVED_PREFIX.as_bytes()) || name == UPLOADS
-}
-
-/// Names the cause of `EBUSY` in a snapshot.
-pub(crate) fn explained(error: impl Into<io::Error>) -> io::Error {
-    match error.into() {
-        busy if busy.kind() == io::ErrorKind::ResourceBusy => {
-            io::Error::new(busy.kind(), fs::Error::SilentHolder)
-        }
-        error => error,
-    }
 }
 
 /// A file, and its attributes when it was found.
@@ -52,7 +45,7 @@ impl Node {
 
     fn find(directory: BorrowedFd<'_>, name: &OsStr) -> io::Result<Self> {
         let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        Self::new(openat(directory, name, flags, Mode::empty()).map_err(explained)?)
+        Self::new(openat(directory, name, flags, Mode::empty())?)
     }
 
     /// The entry `name`. `None` if there is none, or if this is no directory.
@@ -66,8 +59,23 @@ impl Node {
             {
                 Ok(None)
             }
-            found => found.map(Some),
+            found => found.map(Some).map_err(|it| self.explained(it)),
         }
+    }
+
+    /// Adds the cause to a refusal in a snapshot.
+    pub(crate) fn explained(&self, error: impl Into<io::Error>) -> io::Error {
+        let error = error.into();
+        let cause = match error.kind() {
+            _ if !fs::InodeNo(self.metadata.ino()).is_in_snapshots() => return error,
+            io::ErrorKind::ResourceBusy => fs::Error::SilentHolder.to_string(),
+            io::ErrorKind::PermissionDenied => {
+                "Permission denied in the snapshot, by the old rights or the present ones"
+                    .to_owned()
+            }
+            _ => return error,
+        };
+        io::Error::new(error.kind(), cause)
     }
 
     pub(crate) fn duplicate(&self) -> io::Result<Self> {
@@ -86,7 +94,7 @@ impl Node {
 
     /// The names in this directory, in order.
     pub fn names(&self) -> io::Result<Vec<OsString>> {
-        let entries = std::fs::read_dir(self.path()).map_err(explained)?;
+        let entries = std::fs::read_dir(self.path()).map_err(|it| self.explained(it))?;
         let mut names = entries.map(|it| Ok(it?.file_name())).collect::<io::Result<Vec<_>>>()?;
         names.sort();
         Ok(names)
@@ -95,7 +103,7 @@ impl Node {
     /// The names that can be restored, in order, each with whether it is a directory.
     pub(crate) fn entries(&self) -> io::Result<Vec<(OsString, bool)>> {
         let mut entries = Vec::new();
-        for entry in std::fs::read_dir(self.path()).map_err(explained)? {
+        for entry in std::fs::read_dir(self.path()).map_err(|it| self.explained(it))? {
             let entry = entry?;
             if !is_reserved(&entry.file_name()) {
                 entries.push((entry.file_name(), entry.file_type()?.is_dir()));
@@ -108,7 +116,7 @@ impl Node {
     /// Opens a regular file or a directory for reading.
     pub(crate) fn open(&self) -> io::Result<File> {
         let opened = open(self.path(), OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty());
-        Ok(opened.map_err(explained)?.into())
+        Ok(opened.map_err(|it| self.explained(it))?.into())
     }
 
     /// A path that leads to this very file, also if it is a symbolic link or has no name.

@@ -30,3 +30,8 @@ fn nothing_runs_setuid_unless_the_mount_allows_it() {
 fn right_ends_with_its_volume() {
     run("right_ends_with_its_volume");
 }
+
+#[test]
+fn open_history_is_closed_when_a_worker_starts() {
+    run("open_history_is_closed_when_a_worker_starts");
+}

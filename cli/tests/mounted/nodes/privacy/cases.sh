@@ -158,3 +158,15 @@ right_ends_with_its_volume() {
     "$P" node revoke a team
     "$P" volume create a scratch
 }
+
+open_history_is_closed_when_a_worker_starts() {
+    "$P" mount a mnt --detach
+    mkdir -p mnt/.plumeria/jobs/over
+    echo "$marker" >mnt/.plumeria/jobs/over/status
+    "$P" snapshot create a old
+    as 1002 cat mnt/.snapshots/old/.plumeria/jobs/over/status | has_marker
+    pkill -f "worker --config $PWD/a/"
+    await fails_with 'Permission denied' as 1002 ls mnt/.plumeria/jobs
+    rm mnt/.plumeria/jobs/over/status
+    fails_with 'Permission denied' as 1002 cat mnt/.snapshots/old/.plumeria/jobs/over/status
+}
