@@ -46,7 +46,7 @@ mail_of_the_guide_is_sent_and_faults_are_named() {
     has '|Subject: Plumeria [0-9a-f]*: this is a test.*||this is a test' mail
     settings data "webhook = '$web/chat'"
     $P notify test data
-    has '"kind":"test".*"text":"this is a test' chat
+    has '"kind":"test".*"text":"...\\nthis is a test' chat
 
     settings data "webhook = '$web/broken'"
     fails_with 'answered with 500' "$P" notify test data

@@ -176,7 +176,7 @@ fn bad_archives_are_reported() {
         let sandbox = Sandbox::with("a\n");
         sandbox.put("stuff.zip", bytes);
         let error = sandbox.error_of(&["-archives", "@/stuff.zip#lib", "-mapper", "cat"]);
-        assert!(error.contains("lib.packed") && error.contains(reason), "{error}");
+        assert!(error.contains("/lib: ") && error.contains(reason), "{error}");
     }
 }
 

@@ -8,7 +8,7 @@ marker=PRIVATE$RANDOM$RANDOM
 as() { setpriv --reuid="$1" --regid="$1" --clear-groups "${@:2}"; }
 # The descriptor gets past the permissions of the build directory.
 plumeria_as() { as "$1" /proc/self/fd/9 "${@:2}" 9<"$P"; }
-has_marker() { grep -aqf <(echo "$marker"); }
+has_marker() { grep -af <(echo "$marker") >/dev/null; }
 
 plant_marker() {
     install -d -o 1001 -g 1001 mnt/alice mnt/alice/{private,closed} alice
@@ -113,7 +113,7 @@ second_user_finds_no_marker() {
     if grep -af <(echo "$marker") <<<"$found" >&2; then false; fi
     grep -q ^2100001002 mnt/bob/out/part-00000
     # The same places have the marker for those who may see it.
-    plumeria_as 1001 mr history mnt | has_marker
+    plumeria_as 1001 mr history mnt --json | has_marker
     python3 web.py GET "$(sed -n 's/^dashboard: //p' dashboard.out)overview.json" >overview
     has_marker <overview
     python3 web.py GET "$(grep -o 'http://.*' page.out)logs" >logs
