@@ -1,10 +1,13 @@
 //! Selects and renders the pages of one job, for the job's own server and for the dashboard.
 
 use super::html;
-use crate::protocol::{
-    peers::{Peers, WorkerAddress},
-    progress::JobStatus,
-    query,
+use crate::{
+    error::Error,
+    protocol::{
+        peers::{Peers, WorkerAddress},
+        progress::{JobStatus, Phase},
+        query,
+    },
 };
 
 const HTML: &str = "text/html; charset=utf-8";
@@ -15,7 +18,8 @@ pub struct JobPages<'a> {
     pub base: &'a str,
     /// The job's latest status.
     pub status: &'a JobStatus,
-    /// The job's ID and the workers that have its logs; `None` until the job has started.
+    /// The job's ID and the workers that have its logs; `None` until the job has started, and without
+    /// the node's key.
     pub logs: Option<(u64, &'a Peers, &'a [WorkerAddress])>,
 }
 
@@ -33,7 +37,11 @@ impl JobPages<'_> {
     /// Renders the log of the attempt `label`, or all logs if `label` is empty.
     async fn render_logs(&self, label: &str) -> String {
         let Some((job, peers, workers)) = self.logs else {
-            return html::logs(self.status, self.base, label, &[]);
+            if self.status.progress.phase == Phase::Planning {
+                return html::logs(self.status, self.base, label, &[]);
+            }
+            let reason = "this page lacks the node's key; `plumeria mr logs` shows them".to_owned();
+            return html::failed(self.status, self.base, &Error::Job(reason));
         };
         match query::logs(peers, workers, job).await {
             Ok(mut logs) => {

@@ -11,6 +11,9 @@ plumeria_as() { as "$1" /proc/self/fd/9 "${@:2}" 9<"$P"; }
 has_marker() { grep -af <(echo "$marker") >/dev/null; }
 
 plant_marker() {
+    # The log takes only the first slow operations.
+    mkdir -m 700 mnt/logged
+    : >"mnt/logged/$marker"
     install -d -o 1001 -g 1001 mnt/alice mnt/alice/{private,closed} alice
     install -d -o 1002 -g 1002 mnt/bob bob
     for file in mnt/alice/{private,closed}/"$marker" mnt/alice/narrowed alice/shipped; do
@@ -116,8 +119,8 @@ second_user_finds_no_marker() {
     plumeria_as 1001 mr history mnt --json | has_marker
     python3 web.py GET "$(sed -n 's/^dashboard: //p' dashboard.out)overview.json" >overview
     has_marker <overview
-    python3 web.py GET "$(grep -o 'http://.*' page.out)logs" >logs
-    has_marker <logs
+    python3 web.py GET "$(grep -o 'http://.*' page.out)view.json" | grep /alice/running
+    python3 web.py GET "$(grep -o 'http://.*' page.out)logs" | grep 'plumeria mr logs'
     python3 web.py GET "http://$host:9000/alice/object" key1001 | has_marker
     has_marker <a/mount-mnt.log
     has_marker <"$(cat signals/directory)/shipped"
