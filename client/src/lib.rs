@@ -86,7 +86,7 @@ pub use publisher::run_publisher;
 pub use reconnect::{Frontend, keep_connected};
 pub use recoverer::run_recoverer;
 pub use schedule::{DueSnapshots, run_schedule, take_due_snapshots};
-pub use snapshot_names::{format_time, unused_name};
+pub use snapshot_names::{format_time, is_restore_snapshot, unused_name};
 pub use snapshots::SnapshotSession;
 pub use status::abort_if_suspended;
 pub use sweeper::run_orphan_sweeper;

@@ -33,12 +33,20 @@ pub(crate) fn scheduled_name(series: Series, time: i64) -> String {
     format!("{}-{}", series.name(), &timestamp(series.start(time))[..example.len()])
 }
 
+/// Whether a restore has given a snapshot this name, which has the ID of its backup.
+#[must_use]
+pub fn is_restore_snapshot(name: &str) -> bool {
+    let id = name.strip_prefix(crate::restore_mark::PREFIX).and_then(|rest| rest.get(..8));
+    id.is_some_and(|id| id.bytes().all(|byte| byte.is_ascii_hexdigit()))
+}
+
 /// Whether `snapshot` is from a schedule, or a side effect of another command.
 pub(crate) fn is_automatic(snapshot: &Snapshot) -> bool {
     let prefixes = ["before-repair-", "before-restore-", "before-revert-"];
     snapshot.series().is_some()
         || snapshot.is_undo
         || nodes::is_backup_snapshot(&snapshot.name)
+        || is_restore_snapshot(&snapshot.name)
         || prefixes.iter().any(|prefix| snapshot.name.starts_with(prefix))
 }
 

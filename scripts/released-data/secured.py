@@ -13,6 +13,7 @@ import argparse
 import contextlib
 import fcntl
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -129,8 +130,17 @@ def unpack(archive: Path) -> None:
     run("tar", "-xf", archive)
 
 
+def with_closed_history(lines: str, actual: str) -> str:
+    """A worker closes the main volume's job history to other users, which changes its ctime."""
+    entry = re.compile(r'^(\{"view":"main","path":".plumeria/jobs",.*"ctime":)(\d+)', re.MULTILINE)
+    ctime = next(entry.finditer(actual))[2]
+    return entry.sub(lambda found: found[1].replace("drwxr-xr-x", "drwx------") + ctime, lines)
+
+
 def compare(expected: str, parts: list[Part]) -> None:
     with mounted(MOUNT):
+        jobs = MOUNT / ".plumeria/jobs"
+        wait_until(lambda: jobs.stat().st_mode & 0o777 == 0o700, "the job history is closed")
         tree = describe_main()
         actual = tree + describe_parts(parts)
         for name in ("shared", "overwritten", "deleted"):
@@ -138,6 +148,7 @@ def compare(expected: str, parts: list[Part]) -> None:
                 name, 200_000
             ):
                 sys.exit(f".snapshots/monday/team/{name} differs")
+    expected = with_closed_history(expected, actual)
     require_same_lines(actual, expected, "the node differs from the manifest")
 
 

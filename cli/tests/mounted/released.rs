@@ -5,6 +5,7 @@
 
 use std::{
     fs,
+    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     process::Command,
 };
@@ -16,7 +17,10 @@ use serde_json::Value;
 use wire::{ClusterId, Identity, NodeId, Role};
 use world::World;
 
-use crate::harness::{Cluster, describe, program};
+use crate::{
+    harness::{Cluster, describe, program},
+    shell::wait_until,
+};
 
 pub(crate) fn project_file(path: &str) -> PathBuf {
     Path::new("..").join(path).canonicalize().unwrap()
@@ -44,6 +48,8 @@ fn contains(actual: &Value, expected: &Value) -> bool {
 
 /// Compares every name, attribute, byte and finished job with the manifest.
 fn assert_matches(cluster: &Cluster, manifest: &str) {
+    let history = || fs::metadata(cluster.path("mnt/.plumeria/jobs")).unwrap();
+    wait_until("a worker to close the history", || history().mode() & 0o777 == 0o700);
     let mut describe = Command::new("python3");
     describe.arg(project_file("scripts/released-data/manifest.py")).arg(program());
     let actual = stdout_of(describe.arg(cluster.path("data")).arg(cluster.path("mnt")));
@@ -51,6 +57,9 @@ fn assert_matches(cluster: &Cluster, manifest: &str) {
         if expected.starts_with(r#"{"job":"#) {
             let parse = |line| serde_json::from_str::<Value>(line).unwrap();
             assert!(contains(&parse(actual), &parse(expected)), "{actual}\nexpected:\n{expected}");
+        } else if expected.starts_with(r#"{"path":".plumeria/jobs","#) {
+            let [actual, expected] = [actual, expected].map(|it| it.split_once("ctime").unwrap().0);
+            assert_eq!(actual, expected.replace("drwxr-xr-x", "drwx------"));
         } else {
             assert_eq!(actual, expected);
         }

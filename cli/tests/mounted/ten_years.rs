@@ -66,7 +66,7 @@ fn snapshots_stay_visible_up_to_the_last_revision() {
 fn no_metric_has_a_label_that_grows() {
     // Each has a fixed list of values, or names a server, a Raft group, a volume or a quota.
     let bounded = "cause class code direction directory end errno file group kind node operation peer \
-                   request result state task version volume";
+                   quota request result state task version volume";
     for metric in metrics::catalog::ALL.iter().filter(|it| !it.label.is_empty()) {
         assert!(bounded.split(' ').any(|it| it == metric.label), "{}", metric.name);
     }

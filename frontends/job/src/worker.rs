@@ -221,7 +221,7 @@ async fn serve(
     let reporter = reporter(Arc::clone(&member), has_own_fs);
     let serving = monitor::rpc::add_to(server, reporter.clone()).serve_on(listener);
     member.register(registry).await.or_fail(Kind::Unreachable, cannot)?;
-    member.worker.close_history();
+    member.close_history();
     tracing::info!(node = config.node, %address, version = reporting::VERSION, "worker started");
     Ok((member, serving, reporter))
 }

@@ -88,7 +88,8 @@ async fn open(caller: &mut Caller, namespace: Namespace) -> Outcome {
 
 pub(super) async fn check_table(cluster: &SecuredCluster, callers: &Callers) {
     let config = cluster.client(3, Grant::Admin);
-    cluster.files.run(&["volume", "create", &config, "secret"]);
+    // The earlier tables have left records of tokens that are not valid.
+    cluster.files.run(&["volume", "create", &config, "secret", "--keep-rights"]);
     cluster.files.run(&["snapshot", "create", &config, "old", "--volume", "secret"]);
     let admin = callers.get("admin");
     let map = RemoteMap::new(&admin.world, admin.identities[0], &callers.coordinator);

@@ -39,6 +39,18 @@ impl Member {
         membership::try_register(&self.world, registry, membership::WORKERS, &node, info).await
     }
 
+    /// Starts to close the job history to other users, as each job does at its end.
+    pub(super) fn close_history(self: &Arc<Self>) {
+        let member = Arc::clone(self);
+        self.world.spawn("close job history", async move {
+            let snapshots = member.fs().snapshot_listing().await.unwrap_or_default().snapshots;
+            // A standby that has changed refuses its next restore.
+            if !snapshots.iter().any(|it| client::is_restore_snapshot(&it.name)) {
+                member.worker.close_history();
+            }
+        });
+    }
+
     /// Whenever the session ends, leaves all jobs, and joins again in the next one that `latest`
     /// returns. Never returns.
     pub(super) async fn follow_sessions(
@@ -61,7 +73,7 @@ impl Member {
             let (files, peers) = (Arc::clone(&fs), self.peers.clone());
             self.worker.rejoin(&workers::job_cluster(files, registry.clone(), peers, &self.volume));
             // The volume may have been reverted or restored.
-            self.worker.close_history();
+            self.close_history();
             while fs.failure().is_none() {
                 let Err(error) = self.register(&registry).await else {
                     background::succeeded();
