@@ -91,10 +91,8 @@ pub(crate) fn xattrs(node: &Node) -> io::Result<BTreeMap<Vec<u8>, Vec<u8>>> {
         match getxattr(&path, name, &mut value[..]) {
             Err(Errno::ACCESS | Errno::NODATA) => {}
             length => {
-                drop(all.insert(
-                    name.to_vec(),
-                    value[..length.map_err(|it| node.explained(it))?].to_vec(),
-                ))
+                let length = length.map_err(|it| node.explained(it))?;
+                all.insert(name.to_vec(), value[..length].to_vec());
             }
         }
     }
