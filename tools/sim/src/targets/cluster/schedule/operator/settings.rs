@@ -122,7 +122,7 @@ impl Operator {
         let before = self.in_maintenance(server).await;
         self.world.clock.sleep(DOWNTIME).await;
         if let (Some(before), Some(after)) = (before, self.in_maintenance(server).await)
-            && before.incarnation == after.incarnation
+            && before.server.incarnation == after.server.incarnation
         {
             self.judge(maintenance::NAME, maintenance::violation(&before, &after)).await;
         }
@@ -130,11 +130,13 @@ impl Operator {
     }
 
     /// The map's row of `server`, if that is down and in maintenance.
-    async fn in_maintenance(&self, server: NodeAddr) -> Option<ServerInfo> {
+    async fn in_maintenance(&self, server: NodeAddr) -> Option<maintenance::Listing> {
         let (map, deadline) = (&self.cluster.map, self.world.clock.now() + COMMAND_TIMEOUT);
         let servers = map.servers(deadline).await.ok()?;
         map.status(deadline).await.ok()?.maintenance.iter().find(|it| it.machine == server)?;
-        servers.into_iter().find(|it| it.server.0 == server && it.state == ServerState::Down)
+        let surplus = maintenance::surplus(&map.view(0, deadline).await.ok()??, &servers);
+        let is_off = |it: &ServerInfo| it.server.0 == server && it.state == ServerState::Down;
+        Some(maintenance::Listing { server: servers.into_iter().find(is_off)?, surplus })
     }
 
     async fn configure(&self, setting: Setting) {
