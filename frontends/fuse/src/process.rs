@@ -7,8 +7,12 @@
 
 pub(crate) mod credentials;
 
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::{
+    os::fd::AsRawFd,
+    sync::atomic::{AtomicBool, AtomicU32, Ordering},
+};
 
+use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use world::{
     mount_table::is_nosuid_everywhere,
     procfs::{self, Status, Task},
@@ -19,6 +23,9 @@ use crate::types::Caller;
 
 /// The kernel gives the machine's first PID namespace a fixed number.
 const HOST_PID_NAMESPACE: &str = "pid:[4026531836]";
+
+/// `kthreadd` is process 2, has no parent, and starts all other kernel threads.
+const KERNEL_THREAD_PARENTS: [u32; 2] = [0, 2];
 
 /// Signals whose default action does not terminate the process.
 const NOT_FATAL: [i32; 8] = [
@@ -136,7 +143,23 @@ impl Process {
             let status = task.status().filter(|it| it.field("Kthread") == "0")?;
             Some(status.numbers("Uid").nth(3)? as u32)
         };
-        effective.filter(|uid| *uid != 0).or_else(exact).unwrap_or(self.caller.uid)
+        let known = effective.filter(|uid| *uid != 0).or_else(|| self.file_system_uid());
+        known.or_else(exact).unwrap_or(self.caller.uid)
+    }
+
+    /// The user as whom the thread uses files, at a fraction of the cost of its status. `None` before
+    /// Linux 6.13, and if it may be a kernel thread.
+    #[expect(unsafe_code, reason = "rustix has no PIDFD_GET_INFO")]
+    fn file_system_uid(self) -> Option<u32> {
+        let flags = PidfdFlags::from_bits_retain(libc::PIDFD_THREAD);
+        let thread = pidfd_open(Pid::from_raw(self.thread.try_into().ok()?)?, flags).ok()?;
+        // SAFETY: the structure has only numbers, and the request's code includes its size.
+        let (result, info) = unsafe {
+            let mut info: libc::pidfd_info = std::mem::zeroed();
+            (libc::ioctl(thread.as_raw_fd(), libc::PIDFD_GET_INFO, &raw mut info), info)
+        };
+        let has_ids = result == 0 && info.mask & u64::from(libc::PIDFD_INFO_CREDS) != 0;
+        (has_ids && !KERNEL_THREAD_PARENTS.contains(&info.ppid)).then_some(info.fsuid)
     }
 
     /// Whether the caller is root or the daemon's user. Fallback: the user of the request.
@@ -224,7 +247,22 @@ fn has_fatal_signal(status: &Status) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{Status, has_fatal_signal};
+    use super::{Process, Status, has_fatal_signal};
+
+    #[test]
+    #[expect(unsafe_code, reason = "rustix has no setfsuid")]
+    fn root_that_acts_for_a_user_is_that_user() {
+        let own = rustix::process::geteuid().as_raw();
+        for uid in [own, if own == 0 { 1500 } else { own }] {
+            let found = std::thread::spawn(move || {
+                // SAFETY: the argument is a number, and the call affects only this thread.
+                unsafe { libc::setfsuid(uid) };
+                let thread = rustix::thread::gettid().as_raw_pid().cast_unsigned();
+                Process::new(Process::UNKNOWN.caller, thread).uid()
+            });
+            assert_eq!(found.join().unwrap(), uid);
+        }
+    }
 
     #[test]
     fn only_terminating_signals_are_fatal() {
