@@ -253,14 +253,11 @@ mod tests {
     #[expect(unsafe_code, reason = "rustix has no setfsuid")]
     fn root_that_acts_for_a_user_is_that_user() {
         let own = rustix::process::geteuid().as_raw();
-        for uid in [own, if own == 0 { 1500 } else { own }] {
-            let found = std::thread::spawn(move || {
-                // SAFETY: the argument is a number, and the call affects only this thread.
-                unsafe { libc::setfsuid(uid) };
-                let thread = rustix::thread::gettid().as_raw_pid().cast_unsigned();
-                Process::new(Process::UNKNOWN.caller, thread).uid()
-            });
-            assert_eq!(found.join().unwrap(), uid);
+        let thread = rustix::thread::gettid().as_raw_pid().cast_unsigned();
+        for uid in [if own == 0 { 1500 } else { own }, own] {
+            // SAFETY: the argument is a number, and the call affects only this thread.
+            unsafe { libc::setfsuid(uid) };
+            assert_eq!(Process::new(Process::UNKNOWN.caller, thread).uid(), uid);
         }
     }
 
