@@ -24,7 +24,8 @@ const fn replicas(server: &ServerInfo) -> u32 {
 
 /// Compares two listings of a server that was down, and in maintenance, from the first to the second.
 pub(in crate::targets::cluster) fn violation(before: &Listing, after: &Listing) -> Option<String> {
-    let (had, has) = (replicas(&before.server), replicas(&after.server));
+    let had = replicas(&before.server);
+    let has = replicas(&after.server);
     (has + before.surplus < had)
         .then(|| format!("server {} had {had} replicas, and has {has}", after.server.server))
 }
