@@ -235,16 +235,17 @@ fn open_files_relock_in_batches() {
         for number in (0..FILES).step_by(2) {
             b.unlink(InodeNo::ROOT, number.to_string().as_bytes()).await.unwrap();
         }
-        let revocations = || a.stats().revocations + b.stats().revocations;
-        let before = revocations();
+        let before = a.stats().revocations + b.stats().revocations;
         for ino in files {
             watch.time("append", a.append(ino, Bytes::from_static(b" end"))).await;
             assert_eq!(a.read(ino, 0, 100).await.unwrap().concat(), b"start end");
             a.release(ino);
         }
+        // `a` requests no more locks. What `b` counts from here on are its own downgrades.
+        let taken_from_b = b.stats().revocations;
         // The other mount frees the files that it unlinked.
         world.clock.sleep(Duration::from_secs(10)).await;
-        let taken = revocations() - before;
+        let taken = a.stats().revocations + taken_from_b - before;
         assert!(taken < FILES / 10, "{taken} revocations for {FILES} files");
         a.close().await.unwrap();
         b.close().await.unwrap();
