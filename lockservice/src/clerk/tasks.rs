@@ -105,7 +105,8 @@ async fn listen(shared: Arc<Shared>, link: Arc<ShardLink>) {
             state.forfeitures
         };
         shared.messages.fetch_add(1, Ordering::Relaxed);
-        let deadline = shared.world.clock.now() + RPC_TIMEOUT;
+        // A request that was lost must end before the service fences a holder that hears nothing.
+        let deadline = shared.world.clock.now() + RPC_TIMEOUT.min(shared.lease);
         let listen = link.service.listen(shared.session, deadline);
         let stream = shared.world.until(deadline, listen).await;
         match stream {

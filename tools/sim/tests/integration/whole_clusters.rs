@@ -54,7 +54,8 @@ fn cluster_schedules_pass_with_full_coverage() {
 fn cluster_schedules_outlast_outages() {
     let (mut total, options) =
         (Report::default(), Options { strikes: Some(0), ..Options::default() });
-    for seed in 0..8 {
+    // In seed 251, clients ask for their event streams just before the servers return.
+    for seed in (0..8).chain([251]) {
         total.add(&Cluster::run(seed, &options).unwrap_or_else(|error| panic!("{error}")));
     }
     for event in
