@@ -86,8 +86,10 @@ pub(crate) async fn run(
             ),
         ));
     }
+    let unmounted_but =
+        |error| Failure::new(Kind::Failed, format!("{shown} is unmounted, but {error}"));
     if let Err(error @ control::Error::Failed) = synced {
-        return Err(Failure::new(Kind::Failed, format!("{shown} is unmounted, but {error}")));
+        return Err(unmounted_but(error));
     }
     let lost = synced.is_err_and(is_loss);
     let (written_back, confirmed) = match watch.filter(|_| !lost) {
@@ -104,10 +106,15 @@ pub(crate) async fn run(
             "warning: {shown}: the daemon has not confirmed changes made during this command; if \
              a program was writing, check its files on another mount"
         )),
-        Err(_) if by_another && !lost => output::notice(&format!(
-            "warning: another process has unmounted {shown}; the mount's log has any write-back error"
-        )),
-        Err(error) => output::notice(&format!("warning: {shown}: {error}")),
+        Err(error) if is_read_only => output::notice(&format!("warning: {shown}: {error}")),
+        Err(_) if by_another && !lost => {
+            let message = format!(
+                "another process has unmounted {shown}, and its changes are not confirmed; the \
+                 mount's log has any write-back error"
+            );
+            return Err(Failure::new(Kind::Failed, message));
+        }
+        Err(error) => return Err(unmounted_but(error)),
     }
     announce();
     if still_in_use && !lost {

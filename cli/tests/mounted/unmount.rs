@@ -95,13 +95,16 @@ fn real_time_umount_waits_for_a_short_use() {
 }
 
 #[test]
-fn refused_umount_reports_lost_changes() {
+fn umount_of_a_dead_daemon_reports_lost_changes() {
     let cluster = Cluster::new();
     cluster.start(&[]);
     let daemon = cluster.mount_second();
-    let _holder = Background::holding(&cluster, "mnt2");
+    let holder = Background::holding(&cluster, "mnt2");
     kill(daemon);
     assert_rejected(&["umount", &cluster.text("mnt2")], 1, "again; also, the daemon has died");
+    drop(holder);
+    assert_rejected(&["umount", &cluster.text("mnt2")], 1, "unmounted, but the daemon has died");
+    assert!(!is_mounted(&cluster.path("mnt2")));
 }
 
 /// Runs `script` between the sync of `plumeria umount mnt2` and its unmount. Returns the command's output.

@@ -99,8 +99,10 @@ impl Daemons {
 
     /// Writes back and unmounts.
     pub(super) fn stop(&self, shared: &SharedMount) -> Result<(), Status> {
+        let state = control::state(&shared.mountpoint, STATE_TIMEOUT);
+        let force = matches!(state, Err(control::Error::Dead)).then_some("--force");
         self.run(shared, |command| {
-            command.arg("umount").arg(&shared.mountpoint);
+            command.arg("umount").args(force).arg(&shared.mountpoint);
         })
     }
 
