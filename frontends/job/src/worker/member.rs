@@ -43,7 +43,13 @@ impl Member {
     pub(super) fn close_history(self: &Arc<Self>) {
         let member = Arc::clone(self);
         self.world.spawn("close job history", async move {
-            let snapshots = member.fs().snapshot_listing().await.unwrap_or_default().snapshots;
+            let snapshots = loop {
+                match member.fs().snapshot_listing().await {
+                    Ok(listing) => break listing.snapshots,
+                    Err(fs::Error::NotSupported) => break Vec::new(),
+                    Err(_) => member.world.clock.sleep(RETRY_INTERVAL).await,
+                }
+            };
             // A standby that has changed refuses its next restore.
             if !snapshots.iter().any(|it| client::is_restore_snapshot(&it.name)) {
                 member.worker.close_history();
