@@ -139,11 +139,8 @@ impl Process {
         };
         // The owner is the effective user. Root may be a kernel thread, or act for another user.
         let effective = rustix::fs::stat(task.directory()).ok().map(|it| it.st_uid);
-        let exact = || {
-            let status = task.status().filter(|it| it.field("Kthread") == "0")?;
-            Some(status.numbers("Uid").nth(3)? as u32)
-        };
         let known = effective.filter(|uid| *uid != 0).or_else(|| self.file_system_uid());
+        let exact = || Some(credentials::own_ids(self, &task.status()?)?.uid);
         known.or_else(exact).unwrap_or(self.caller.uid)
     }
 

@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use world::{
     mount_table::has_id_mapped_mount,
-    procfs::{IdMap, Task},
+    procfs::{IdMap, Status, Task},
 };
 
 use crate::Process;
@@ -66,22 +66,14 @@ impl Credentials {
         Self::read(process).unwrap_or_else(|| Self::of_user(caller.uid, vec![caller.gid]))
     }
 
-    /// `None` also if the request has other ids than its thread, as from overlayfs or nfsd.
     fn read(process: Process) -> Option<Self> {
         let task = process.task()?;
         let status = task.status()?;
-        let file_system_id = |name| Some(status.numbers(name).nth(3)? as u32);
-        let caller = crate::Caller { uid: file_system_id("Uid")?, gid: file_system_id("Gid")? };
-        let is_own = if process.caller() == Process::UNKNOWN.caller() {
-            // A kernel thread, such as nfsd, acts for users that its status does not show.
-            status.field("Kthread") == "0"
-        } else {
-            process.caller() == caller
-        };
+        let caller = own_ids(process, &status)?;
         let groups = status.numbers("Groups").map(|gid| gid as u32).chain([caller.gid]).collect();
         let capabilities = status.mask("CapEff");
         let namespace = (capabilities != 0).then(|| maps(&task)).filter(|it| *it != *OWN_MAPS);
-        is_own.then_some(Self { uid: caller.uid, groups, capabilities, namespace })
+        Some(Self { uid: caller.uid, groups, capabilities, namespace })
     }
 
     /// Whether the caller has `capability` in the daemon's user namespace.
@@ -120,4 +112,18 @@ impl Credentials {
     fn knows_group(&self, gid: u32) -> bool {
         self.namespace.as_ref().is_none_or(|[_, groups]| groups.contains(gid))
     }
+}
+
+/// The ids with which the thread uses files. `None` also if the request has other ids than its thread,
+/// as from overlayfs or nfsd.
+pub(super) fn own_ids(process: Process, status: &Status) -> Option<crate::Caller> {
+    let file_system_id = |name| Some(status.numbers(name).nth(3)? as u32);
+    let caller = crate::Caller { uid: file_system_id("Uid")?, gid: file_system_id("Gid")? };
+    let is_own = if process.caller() == Process::UNKNOWN.caller() {
+        // A kernel thread, such as nfsd, acts for users that its status does not show.
+        status.field("Kthread") == "0"
+    } else {
+        process.caller() == caller
+    };
+    is_own.then_some(caller)
 }
