@@ -58,8 +58,10 @@ fn assert_matches(cluster: &Cluster, manifest: &str) {
             let parse = |line| serde_json::from_str::<Value>(line).unwrap();
             assert!(contains(&parse(actual), &parse(expected)), "{actual}\nexpected:\n{expected}");
         } else if expected.starts_with(r#"{"path":".plumeria/jobs","#) {
-            let [actual, expected] = [actual, expected].map(|it| it.split_once("ctime").unwrap().0);
-            assert_eq!(actual, expected.replace("drwxr-xr-x", "drwx------"));
+            let parse = |line: &str| serde_json::from_str::<Value>(line).unwrap();
+            let mut closed = parse(&expected.replace("drwxr-xr-x", "drwx------"));
+            closed["ctime"] = parse(actual)["ctime"].take();
+            assert_eq!(parse(actual), closed);
         } else {
             assert_eq!(actual, expected);
         }
