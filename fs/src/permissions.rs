@@ -39,6 +39,9 @@ pub struct User {
     pub umask: u32,
 }
 
+/// The ID of a [`Reader`] who may be any user but root.
+pub const UNKNOWN_USER: u32 = u32::MAX;
+
 /// A user whose groups may be costly to find.
 pub trait Reader: Sync {
     /// The user ID.

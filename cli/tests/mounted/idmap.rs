@@ -1,14 +1,14 @@
 //! ID-mapped bind mounts, which containers with a user namespace get.
 
 use crate::{
-    harness::{Cluster, python, require_kernel},
+    harness::{Cluster, program, python, require_kernel},
     shell::sh,
 };
 
 /// Works in a detached mount of the second path that maps ID 0 to 100000.
 const SCRIPT: &str = r#"
 import ctypes, errno, os, struct, subprocess, sys
-plain, source, refusing = sys.argv[1:]
+plain, source, refusing, cluster, program = sys.argv[1:]
 libc = ctypes.CDLL(None, use_errno=True)
 OPEN_TREE, MOUNT_SETATTR, AT_FDCWD, AT_EMPTY_PATH, IDMAP = 428, 442, -100, 0x1000, 0x100000
 with subprocess.Popen(["unshare", "--user", "sh", "-c", "echo; read _"], stdin=-1, stdout=-1) as pod:
@@ -59,6 +59,21 @@ try:
     give_away(7)
     os.stat("file")
     os.chmod("file", 0o600)
+
+    # In a snapshot, the caller's number is the owner's, or the caller is in a group that has lost its right.
+    os.seteuid(0)
+    for name, ids, mode in ("owner", (100007, 9), 0o600), ("group", (9, 8), 0o604), ("open", (9, 9), 0o644):
+        with open(f"{plain}/{name}", "w"):
+            os.chown(f"{plain}/{name}", *ids)
+        subprocess.run([program, "snapshot", "create", "-q", cluster, name], check=True)
+        os.chmod(f"{plain}/{name}", mode)
+        os.seteuid(100007)
+        try:
+            open(f".snapshots/{name}/{name}").close()
+            assert name == "open", name
+        except PermissionError:
+            assert name != "open"
+        os.seteuid(0)
 finally:
     os.seteuid(0)
     libc.umount2(refusing.encode(), DETACH)
@@ -71,5 +86,7 @@ fn linux_6_12_owners_are_mapped_after_a_reload() {
     cluster.start(&[]);
     cluster.mount_second();
     sh(&cluster, "chmod 755 .; $P reload mnt2; mkdir mnt3; $P mount data mnt3 --detach -o noidmap");
-    python(SCRIPT, &["mnt", "mnt2", "mnt3"].map(|name| cluster.path(name)));
+    let [plain, source, refusing, data] =
+        ["mnt", "mnt2", "mnt3", "data"].map(|name| cluster.path(name));
+    python(SCRIPT, &[plain, source, refusing, data, program()]);
 }

@@ -4,7 +4,7 @@ mod attributes;
 mod copy;
 mod links;
 mod open;
-mod snapshots;
+pub(crate) mod snapshots;
 mod write;
 mod xattrs;
 
@@ -58,6 +58,7 @@ pub(crate) struct MountedFs {
     pub(crate) listings: Arc<Mutex<Listings>>,
     /// Notified for each write of mapped pages.
     pub(crate) mapped_writes: Arc<tokio::sync::Notify>,
+    pub(crate) recent_readers: snapshots::RecentReaders,
     pub(crate) teardown: Teardown,
     /// Every change is made durable before its reply.
     pub(crate) synchronous: bool,

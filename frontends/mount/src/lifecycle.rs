@@ -20,7 +20,7 @@ use crate::{
     convert::{ino_in, ino_out},
     dirty_pages,
     error::Error,
-    filesystem::MountedFs,
+    filesystem::{MountedFs, snapshots::RecentReaders},
     kernel_cache::{
         inodes::LookupCounts,
         invalidate::Invalidator,
@@ -149,6 +149,7 @@ pub(crate) fn new_mounted_fs(
         tools,
         listings: Arc::default(),
         mapped_writes: Arc::default(),
+        recent_readers: RecentReaders::default(),
         teardown: Teardown::new(extra.fuseblk),
         synchronous: options.synchronous,
         root,

@@ -91,6 +91,7 @@ async fn reader_needs_the_present_rights() {
         ("mv a/b moved", "ogx", "ogx"),
         ("mv a/b private/b", "o", "o"),
         ("rm a/b/f", "ogx", "og"),
+        ("rm a/b/f; chmod 1777 a/b", "ogx", "o"),
         ("rm a/b/f; chmod 700 a/b", "o", "o"),
         ("rm a/b/f; write a/b/f", "ogx", "ogx"),
         ("rm a/b/f; write a/b/f; chmod 600 a/b/f", "o", "o"),

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use lockservice::{Mode, Span};
 
+use super::MAX_DEPTH;
 use crate::{
     error::Error,
     fs::Fs,
@@ -15,7 +16,7 @@ use crate::{
         version::Version,
     },
     ops::acl,
-    permissions::Reader,
+    permissions::{Reader, SEARCH, STICKY, UNKNOWN_USER, WRITE},
     prefetch::{region::neighbourhood, without_lock_prefetch},
     txn::{Stop, Tx},
 };
@@ -37,26 +38,60 @@ pub(super) struct Rights {
 
 impl Rights {
     pub(super) fn allow(&self, reader: &dyn Reader, wants: u32) -> bool {
-        reader.user().may(self.uid, self.gid, self.mode, &self.acl, wants)
+        let user = reader.user();
+        if user.uid == UNKNOWN_USER {
+            // The group's bits or an entry of the ACL may deny what others have.
+            return self.acl.is_empty() && self.mode & (wants * 0o011) == wants * 0o011;
+        }
+        user.may(self.uid, self.gid, self.mode, &self.acl, wants)
+    }
+
+    /// Whether `reader` may remove other users' files from this directory.
+    pub(super) fn allow_removal(&self, reader: &dyn Reader) -> bool {
+        let is_sticky = self.mode & STICKY != 0 && ![0, self.uid].contains(&reader.user().uid);
+        !is_sticky && self.allow(reader, WRITE | SEARCH)
     }
 }
 
 /// A file that has a name, in a snapshot or in the volume.
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq)]
 pub(super) struct Named {
     /// Its number on the disk.
     pub(super) ino: InodeNo,
     /// Tells it from the other files that have had this number.
     pub(super) identity: (u32, Timestamp),
     pub(super) kind: Option<FileType>,
-    /// Changes with its names and its rights.
-    pub(super) ctime: Timestamp,
+    /// Changes with its names and its rights. `None` for a directory, whose entries change it too.
+    pub(super) ctime: Option<Timestamp>,
     /// Of a directory.
     pub(super) parent: InodeNo,
     pub(super) rights: Rights,
 }
 
 impl Named {
+    fn read(tx: &mut Tx<'_>, ino: InodeNo) -> Result<Option<Self>, Stop> {
+        let inode = tx.inode(ino)?;
+        if inode.is_free() || inode.links == 0 {
+            return Ok(None);
+        }
+        let acl = tx.xattr(ino, acl::ACCESS)?.unwrap_or_default();
+        let inode = tx.inode(ino)?;
+        let kind = inode.file_type();
+        Ok(Some(Self {
+            ino,
+            identity: (inode.generation, inode.btime),
+            kind,
+            ctime: (kind != Some(FileType::Directory)).then_some(inode.ctime),
+            parent: inode.parent,
+            rights: Rights {
+                uid: inode.uid,
+                gid: inode.gid,
+                mode: inode.mode & (STICKY | 0o777),
+                acl,
+            },
+        }))
+    }
+
     pub(super) fn is_directory(&self) -> bool {
         self.kind == Some(FileType::Directory)
     }
@@ -69,19 +104,7 @@ impl Fs {
         let read = self.read_gently(ino, |tx| {
             let inode = tx.inode(ino)?;
             never_used = inode.is_free() && inode.version == Version::ZERO;
-            if inode.is_free() || inode.links == 0 {
-                return Ok(None);
-            }
-            let acl = tx.xattr(ino, acl::ACCESS)?.unwrap_or_default();
-            let inode = tx.inode(ino)?;
-            Ok(Some(Named {
-                ino,
-                identity: (inode.generation, inode.btime),
-                kind: inode.file_type(),
-                ctime: inode.ctime,
-                parent: inode.parent,
-                rights: Rights { uid: inode.uid, gid: inode.gid, mode: inode.mode & 0o777, acl },
-            }))
+            Named::read(tx, ino)
         });
         let found = read.await?;
         if never_used && self.ctx.locks.held(ino.lock(), Mode::Exclusive).is_none() {
@@ -91,6 +114,29 @@ impl Fs {
             }
         }
         Ok(found)
+    }
+
+    /// `file`, and the directories from `directory` up to `top`. `None` unless all of them are cached.
+    pub(super) async fn cached_path(
+        &self,
+        file: InodeNo,
+        directory: InodeNo,
+        top: InodeNo,
+    ) -> Result<Option<Vec<Named>>, Error> {
+        let read = |tx: &mut Tx<'_>| {
+            let (mut path, mut ino) = (Vec::new(), file);
+            while path.len() < MAX_DEPTH {
+                let found = Named::read(tx, ino).ok()??;
+                let above = if found.is_directory() { found.parent } else { directory };
+                path.push(found);
+                if ino == top {
+                    return Some(path);
+                }
+                ino = Some(above).filter(|above| *above != ino)?;
+            }
+            None
+        };
+        self.driver.run(|tx| Ok(read(tx))).await
     }
 
     /// The entry `name` of `directory`.

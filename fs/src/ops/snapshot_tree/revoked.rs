@@ -8,7 +8,7 @@ use crate::{
     error::Error,
     fs::Fs,
     layout::geometry::InodeNo,
-    permissions::{Reader, SEARCH, WRITE},
+    permissions::{Reader, SEARCH},
     snapshots::origins::Origin,
     types::{Attributes, Kind},
 };
@@ -79,6 +79,11 @@ impl Check<'_> {
             let is_untouched = self.survivor(&file).await?.is_some_and(|it| it.ctime == file.ctime);
             return if is_untouched { Ok(()) } else { Err(Error::Stale) };
         };
+        let top = self.fs.snapshots.directory();
+        let old_path = self.snapshot.cached_path(file.ino, start, top).await?;
+        if old_path.is_some() && old_path == self.fs.cached_path(file.ino, start, top).await? {
+            return Ok(());
+        }
         let mut path = self.ancestry(self.snapshot, start).await?;
         path.extend((start != file.ino).then(|| file.clone()));
         // What stands for the previous part of the path, and the last such directory.
@@ -110,9 +115,9 @@ impl Check<'_> {
             match &above {
                 Some(now) => keeps(now)?,
                 None if is_own || !self.snapshot.snapshots.is_automatic() => {}
-                None => require(
-                    nearest.as_ref().is_some_and(|it| it.rights.allow(self.user, WRITE | SEARCH)),
-                )?,
+                None => {
+                    require(nearest.as_ref().is_some_and(|it| it.rights.allow_removal(self.user)))?
+                }
             }
             nearest = above.clone().or(nearest);
         }
