@@ -3,7 +3,11 @@
 //! The registry has no transactions, so each change is one compare-and-swap, and a sequence of
 //! changes can be repeated from its start.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use lockservice::{
     Clerk, Locks as _, Service, clerk,
@@ -79,6 +83,15 @@ impl Catalog {
     #[world::compile_once]
     pub async fn revoked(&self) -> Result<BTreeSet<u64>, Error> {
         Ok(self.children(REVOKED).await?.iter().filter_map(|name| name.parse().ok()).collect())
+    }
+
+    /// The revoked nodes, each with the time of its revocation in seconds since 1970.
+    ///
+    /// # Errors
+    /// If the registry is unreachable or refuses.
+    pub async fn revocation_times(&self) -> Result<BTreeMap<u64, i64>, Error> {
+        let records = self.named(REVOKED).await?.into_iter();
+        Ok(records.filter_map(|(name, since)| Some((name.parse().ok()?, since))).collect())
     }
 
     /// Stores a new token, and deletes those that expired more than a day ago.

@@ -160,6 +160,7 @@ right_ends_with_its_volume() {
     "$P" volume delete a scratch
     "$P" node revoke a team
     "$P" volume create a scratch
+    if "$P" mount b mnt --detach --timeout 5s; then exit 1; fi
 }
 
 open_history_is_closed_when_a_worker_starts() {
