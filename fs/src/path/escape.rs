@@ -67,6 +67,7 @@ pub fn display(text: &str) -> String {
     for character in text.chars() {
         match escaped_byte(character) {
             Some(byte) => shown.extend(byte.escape_ascii().map(char::from)),
+            None if character.is_control() => shown.extend(character.escape_default()),
             None => shown.push(character),
         }
     }
@@ -84,6 +85,6 @@ mod tests {
             assert_eq!(unescape(&escape(name)), name);
         }
         assert_eq!(escape("caf\u{e9}".as_bytes()), "caf\u{e9}");
-        assert_eq!(display(&escape(b"caf\xe9")), "caf\\xe9");
+        assert_eq!(display(&escape(b"caf\xe9\n")), "caf\\xe9\\n");
     }
 }
