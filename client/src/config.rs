@@ -22,7 +22,10 @@ use std::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use world::Address;
 
-use crate::failure::{Failure, Kind, OrFail as _, Outcome};
+use crate::{
+    failure::{Failure, Kind, OrFail as _, Outcome},
+    text::read_text,
+};
 
 mod tls;
 
@@ -418,14 +421,14 @@ fn invalid(path: &Path, reason: &str) -> Failure {
 
 /// Reads a configuration file, and leaves its values as they are written.
 pub fn read<T: DeserializeOwned>(path: &Path) -> Outcome<T> {
-    let bytes = syntax::read_bytes(path);
+    let text = std::fs::File::open(path).and_then(read_text);
     let is_denied =
-        bytes.as_ref().is_err_and(|it| it.kind() == std::io::ErrorKind::PermissionDenied);
+        text.as_ref().is_err_and(|it| it.kind() == std::io::ErrorKind::PermissionDenied);
     let remedy = if is_denied { " (run the command as its owner, or with sudo)" } else { "" };
-    let bytes = bytes.or_fail(Kind::Usage, || {
+    let text = text.or_fail(Kind::Usage, || {
         format!("cannot read the configuration file {}{remedy}", path.display())
     })?;
-    syntax::parse(&bytes).map_err(|reason| invalid(path, &reason))
+    syntax::parse(&text).map_err(|reason| invalid(path, &reason))
 }
 
 /// Replaces a configuration file atomically, so that a full disk cannot leave it empty.

@@ -3,7 +3,7 @@
 
 mod replace_ca;
 
-use std::{io::Read as _, path::Path, time::Duration};
+use std::{path::Path, time::Duration};
 
 use client::{
     failure::{Failure, Kind, OrFail as _, Outcome},
@@ -25,8 +25,6 @@ use crate::{
     output::Output,
 };
 
-/// The maximum size of a token, key or certificate file.
-const MAX_INPUT_BYTES: u64 = 1 << 20;
 const END_OF_CERTIFICATE: &str = "-----END CERTIFICATE-----";
 
 pub(crate) async fn run(
@@ -183,13 +181,10 @@ pub(super) fn time_left(world: &World, expires_at: i64) -> String {
 
 /// Reads a small text file, or standard input if `path` is `-`.
 pub(super) fn read_input(path: &Path) -> Outcome<String> {
-    let mut bytes = Vec::new();
-    let read = if path == Path::new("-") {
-        std::io::stdin().take(MAX_INPUT_BYTES).read_to_end(&mut bytes)
+    let text = if path == Path::new("-") {
+        client::read_text(std::io::stdin())
     } else {
-        std::fs::File::open(path)
-            .and_then(|file| file.take(MAX_INPUT_BYTES).read_to_end(&mut bytes))
+        std::fs::File::open(path).and_then(client::read_text)
     };
-    read.or_fail(Kind::Usage, || format!("cannot read {}", path.display()))?;
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
+    text.or_fail(Kind::Usage, || format!("cannot read {}", path.display()))
 }

@@ -2,7 +2,6 @@
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
-    path::Path,
     sync::Arc,
 };
 
@@ -16,7 +15,7 @@ use runtime::{parent, signals::Shutdown};
 use server::{admin::observer::Observer, dev::datadir::DataDir};
 use world::{Address, Listener, World};
 
-use super::default_cluster;
+use super::{cert::read_input, default_cluster};
 use crate::{
     args::monitor::{self as args, DASHBOARD_PORT},
     output::Output,
@@ -97,25 +96,22 @@ fn serve(
 }
 
 fn access(args: &args::Dashboard, address: &Address) -> Outcome<Access> {
-    let read = |path: &Path| {
-        std::fs::read(path).or_fail(Kind::Usage, || format!("cannot read {}", path.display()))
-    };
     let mut access = Access { hosts: args.allow_host.clone(), ..Access::default() };
     access.hosts.extend([address.host(), identity::host_name()]);
     if let Some((certificate, key)) = args.tls_cert.as_ref().zip(args.tls_key.as_ref()) {
-        let identity = Identity::from_pem(&read(certificate)?, &read(key)?).map_err(|reason| {
-            Failure::usage(format!(
-                "cannot use {} and {}: {reason}",
-                certificate.display(),
-                key.display()
-            ))
-        })?;
+        let identity =
+            Identity::from_pem(read_input(certificate)?.as_bytes(), read_input(key)?.as_bytes())
+                .map_err(|reason| {
+                    Failure::usage(format!(
+                        "cannot use {} and {}: {reason}",
+                        certificate.display(),
+                        key.display()
+                    ))
+                })?;
         access.tls = Some(identity);
     }
     if let Some(file) = &args.password_file {
-        let text = String::from_utf8(read(file)?)
-            .or_fail(Kind::Usage, || format!("{} is not UTF-8 text", file.display()))?;
-        access.password = Some(text.trim_start_matches('\u{feff}').trim().to_owned());
+        access.password = Some(read_input(file)?.trim().to_owned());
     }
     Ok(access)
 }

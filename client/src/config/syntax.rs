@@ -1,31 +1,16 @@
-//! Parses a configuration file as editors save it: in UTF-8 or UTF-16, with any line ends, and with
-//! the artifacts of text that was copied from a web page or a document.
+//! Parses a configuration file as editors save it: with any line ends, and with the artifacts of text
+//! that was copied from a web page or a document.
 
-use std::{io::Read as _, path::Path};
-
-use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
 use serde::de::DeserializeOwned;
 
-/// A larger file was named by mistake, and is not read to its end.
-const MAX_FILE_BYTES: u64 = 1 << 20;
 /// Each quoted number costs one more pass of the parser.
 const MAX_QUOTED_NUMBERS: usize = 1000;
 /// An error message quotes at most this many characters of a line.
 const MAX_EXCERPT_CHARS: usize = 100;
 
-/// Reads a file of limited size.
-pub(super) fn read_bytes(path: &Path) -> std::io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    std::fs::File::open(path)?.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > MAX_FILE_BYTES {
-        return Err(std::io::Error::other("it is larger than 1 MiB"));
-    }
-    Ok(bytes)
-}
-
 /// Parses the contents of a file. The error names the line and the reason.
-pub(super) fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    let mut text = plain_toml(bytes)?;
+pub(super) fn parse<T: DeserializeOwned>(text: &str) -> Result<T, String> {
+    let mut text = plain_toml(text);
     for _ in 0..MAX_QUOTED_NUMBERS {
         match toml::from_str(&text) {
             Ok(value) => return Ok(value),
@@ -37,45 +22,23 @@ pub(super) fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
 }
 
 /// The contents of a file without the artifacts of editors. Valid TOML is never rewritten.
-///
-/// # Errors
-/// If it is no text. The error quotes nothing of it.
-pub fn plain_toml(bytes: &[u8]) -> Result<String, String> {
-    let (text, is_lossy) = decode(bytes)?;
-    if is_lossy || text.parse::<toml::Table>().is_err() { repair(&text) } else { Ok(text) }
-}
-
-/// Also returns whether undecodable bytes were replaced with U+FFFD.
-fn decode(bytes: &[u8]) -> Result<(String, bool), String> {
-    // A configuration starts with an ASCII character, so a zero byte shows the byte order.
-    let fallback: &Encoding = match bytes {
-        [1..=0x7f, 0, ..] => UTF_16LE,
-        [0, 1..=0x7f, ..] => UTF_16BE,
-        _ => UTF_8,
-    };
-    let (text, _, is_lossy) = fallback.decode(bytes);
-    let text = text.trim_end_matches(['\0', '\x1a']);
-    if text.contains('\0') {
-        return Err("it is not a text file".to_owned());
-    }
-    Ok((text.replace("\r\n", "\n").replace('\r', "\n"), is_lossy))
+#[must_use]
+pub fn plain_toml(text: &str) -> String {
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+    if text.parse::<toml::Table>().is_ok() { text } else { repair(&text) }
 }
 
 /// Removes comments and Markdown fences, and replaces typographic spaces and quotes outside
 /// strings. Line numbers stay the same.
-fn repair(text: &str) -> Result<String, String> {
+fn repair(text: &str) -> String {
     let mut repaired = String::new();
-    for (index, line) in text.lines().enumerate() {
+    for line in text.lines() {
         if !line.trim_start().starts_with("```") {
-            let line = repair_line(line);
-            if line.contains(char::REPLACEMENT_CHARACTER) {
-                return Err(format!("line {} is not valid UTF-8: save it as UTF-8", index + 1));
-            }
-            repaired += &line;
+            repaired += &repair_line(line);
         }
         repaired.push('\n');
     }
-    Ok(repaired)
+    repaired
 }
 
 fn repair_line(line: &str) -> String {

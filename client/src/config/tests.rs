@@ -19,7 +19,8 @@ fn paths(root: &Path) -> Paths {
 }
 
 fn load<T: Check>(bytes: impl AsRef<[u8]>) -> Result<T, String> {
-    let mut value: T = syntax::parse(bytes.as_ref())?;
+    let mut value: T =
+        syntax::parse(&crate::read_text(bytes.as_ref()).map_err(|it| it.to_string())?)?;
     value.check(&paths(Path::new("/nonexistent")))?;
     Ok(value)
 }
@@ -33,8 +34,6 @@ fn files_are_read_as_editors_save_them() {
         marked.clone().into(),
         utf16(&marked, u16::to_le_bytes),
         utf16(&marked, u16::to_be_bytes),
-        utf16(CLIENT, u16::to_le_bytes),
-        [b"# caf\xe9\n", CLIENT.as_bytes()].concat(),
         CLIENT.replace('\n', "\r").into(),
         CLIENT.replace('\n', "\r\n").into(),
         CLIENT.replace(' ', "\u{a0}").into(),
@@ -57,7 +56,7 @@ fn repairs_leave_strings_alone() {
     let text = format!("```\n{}", COORDINATOR.replace("/c", name));
     assert_eq!(load::<Coordinator>(text).unwrap().dir, Path::new(name));
     let latin1 = [b"dir = \"/caf\xe9\"\n", COORDINATOR.as_bytes()].concat();
-    assert!(load::<Coordinator>(latin1).unwrap_err().contains("line 1 is not valid UTF-8"));
+    assert!(load::<Coordinator>(latin1).unwrap_err().contains("save it as UTF-8"));
 }
 
 #[test]
@@ -84,7 +83,7 @@ fn errors_name_the_key_and_the_reason() {
         ("}]", second, "two nodes the address 127.0.0.1:7"),
         ("}]", &second.replace("= 2", "= 1"), "client.coordinators lists node 1 twice"),
         ("127.0.0.1:7", &long_socket, "longer than the 107 bytes"),
-        ("node = 1\n", "\0\0\0", "not a text file"),
+        ("node = 1\n", "\0\0\0", "not UTF-8 text"),
     ] {
         let error = load::<Coordinator>(COORDINATOR.replace(from, to)).unwrap_err();
         assert!(error.contains(expected), "{to}: {error}");

@@ -110,7 +110,7 @@ impl FromStr for Token {
 
     /// Ignores white space, which terminals and mail programs insert into long lines.
     fn from_str(text: &str) -> Result<Self, Error> {
-        let text: String = text.trim_start_matches('\u{feff}').split_whitespace().collect();
+        let text: String = text.split_whitespace().collect();
         let Some(body) = text.strip_prefix(PREFIX) else {
             return Err(Error::Invalid(format!(
                 "this is not a token: `plumeria token create` prints one, starting with {PREFIX}"

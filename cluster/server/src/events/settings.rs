@@ -3,7 +3,7 @@
 
 use std::{
     fs::{File, Metadata, Permissions},
-    io::{ErrorKind, Read as _},
+    io::ErrorKind,
     os::unix::fs::{MetadataExt as _, PermissionsExt as _},
     path::Path,
     sync::Once,
@@ -15,7 +15,6 @@ use serde::Deserialize;
 use super::hook::Hook;
 
 pub(super) const FILE: &str = "notify.toml";
-const MAX_BYTES: u64 = 64 << 10;
 const DEFAULT_OUTAGE_AFTER: Duration = Duration::from_secs(60);
 const DEFAULT_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(300);
 const MIN_DURATION: Duration = Duration::from_secs(1);
@@ -55,12 +54,12 @@ impl Settings {
             Err(error) if error.kind() == ErrorKind::NotFound => return None,
             text => text.map_err(|error| error.to_string()),
         };
-        let parsed = text.and_then(Self::parse);
+        let parsed = text.and_then(|text| Self::parse(&text));
         Some(parsed.map_err(|problem| format!("cannot use {}: {problem}", path.display())))
     }
 
-    pub(super) fn parse(bytes: impl AsRef<[u8]>) -> Result<Self, String> {
-        let text = &client::plain_toml(bytes.as_ref())?;
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
+        let text = &client::plain_toml(text);
         let stored: Stored = toml::from_str(text).map_err(|error| {
             let before = text.get(..error.span().map_or(0, |span| span.start)).unwrap_or_default();
             format!(
@@ -92,11 +91,11 @@ fn duration(key: &str, text: Option<String>, default: Duration) -> Result<Durati
 }
 
 /// Any user who can write the file chooses a program that this process runs.
-fn read(path: &Path) -> std::io::Result<Vec<u8>> {
+fn read(path: &Path) -> std::io::Result<String> {
     if !path.metadata()?.is_file() {
         return Err(std::io::Error::other("it is no regular file"));
     }
-    let (file, mut text) = (File::open(path)?, Vec::new());
+    let file = File::open(path)?;
     let metadata = file.metadata()?;
     if ![0, rustix::process::geteuid().as_raw()].contains(&metadata.uid()) {
         let problem = format!("it belongs to user {}; run this as that user", metadata.uid());
@@ -108,8 +107,7 @@ fn read(path: &Path) -> std::io::Result<Vec<u8>> {
     if metadata.mode() & 0o044 != 0 {
         make_private(path, &file, &metadata);
     }
-    file.take(MAX_BYTES).read_to_end(&mut text)?;
-    Ok(text)
+    client::read_text(file)
 }
 
 /// A webhook's URL is a secret. The file is used even if it stays open, since silence would be worse.
