@@ -4,7 +4,7 @@ mod distinct;
 mod frequency;
 mod grep;
 mod index;
-mod links;
+pub(crate) mod links;
 mod sort;
 mod urls;
 mod vectors;

@@ -1,11 +1,12 @@
-//! The decoders of job specs, journals, map output, program output, shell commands, and compressed
-//! and CSV input, for fuzzing.
+//! The decoders of job specs, journals, map output, program output, shell commands, and compressed,
+//! CSV and HTML input, for fuzzing.
 
 use std::io::{self, Read as _};
 
 use world::fuzz::Decoder;
 
 use crate::{
+    builtin::links,
     coordinator::journal::{Begin, Entry},
     data::{
         codec::{Codec, decode::decoder, encode::Encoder},
@@ -22,7 +23,7 @@ use crate::{
         spec::JobSpec,
         streaming::{
             encoding::{BinarySplitter, Encoding},
-            pipes, unchecked_pipes,
+            shell,
         },
     },
 };
@@ -53,13 +54,19 @@ pub const DECODERS: &[Decoder] = &[
         samples: || vec![b"a;b\r\n1;\"x\n\"\"\"\r\n2;\\\n".into()],
     },
     Decoder {
+        name: "html page",
+        decode: |input| links::targets(input).last().map(drop),
+        samples: || vec![b"<!-- x --><a Href='a&amp;b#c'><script>1<2</script>".into()],
+    },
+    Decoder {
         name: "shell command",
-        decode: |input| {
-            let text = str::from_utf8(input).ok()?;
-            drop((pipes::watch(text), unchecked_pipes::find(text)));
-            Some(())
+        decode: |input| shell::add_checks(str::from_utf8(input).ok()?).ok().map(drop),
+        samples: || {
+            vec![
+                br#"cd x && a "${B}\"" 2>&1 | b 'c|d' \| | e; f"#.into(),
+                b"case $(a | `b`) in c|d) [[ e ]] <<F | g &\n$((1))\nF\n;; esac".into(),
+            ]
         },
-        samples: || vec![br#"cd x && a "${B}\"" 2>&1 | b 'c|d' \| | e; f"#.into()],
     },
 ];
 
@@ -140,7 +147,7 @@ fn bzip2_split(input: &[u8]) -> Option<()> {
 }
 
 fn csv(input: &[u8]) -> Option<()> {
-    let (mut bounds, mut rows) = (Bounds::new(input.len() as u64, 4), Rows::default());
+    let (mut bounds, mut rows) = (Bounds::new(input.len() as u64, 4, None), Rows::new(1));
     let mut emit = |line: ParsedRecord<'_>| {
         bounds.add(line);
         rows.next(line.bytes);

@@ -53,7 +53,6 @@ pub use api::{
     Partitioner, Raw, Record, Reducer, Scratch, SumReducer, Text, TextLines, Values, WholeFile,
 };
 pub use assembly::{check_local_workers, run_local, start_local_workers};
-pub use coordinator::job::warnings::warnings_after;
 pub use coordinator::{
     job::{Submission, Summary, Watch, WorkerSet, run, run_with_discovery, upload_path},
     output::Upload,

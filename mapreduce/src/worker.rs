@@ -322,7 +322,7 @@ impl Worker {
             done => done?,
         };
         let counters = Some((&done.counters).into());
-        Ok(MapReply { sizes: done.sizes, counters, ..MapReply::default() })
+        Ok(MapReply { sizes: done.sizes, counters, ranges: done.ranges, ..MapReply::default() })
     }
 
     async fn run_reduce(&self, request: ReduceRequest) -> Result<ReduceReply, Failed> {

@@ -38,7 +38,7 @@ fn codecs_are_read_under_any_name_with_several_members() {
         for file in in/*; do cat text; done >expected
         reads_as expected in
         streaming -input in -mapper 'wc -l' -reducer NONE
-        [ "$(cat out/part-* | sort -u)" = $'30000\t' ]
+        [ "$(cat out/part-* | sort -u)" = 30000 ]
         "#,
     );
 }
@@ -275,7 +275,7 @@ fn output_is_compressed_with_a_flag() {
 fn output_is_compressed_with_hadoop_options() {
     let script = r#"
         seq 30000 >in
-        sort in | sed 's/$/\t/' >expected
+        sort in >expected
         for case in Gzip:gz:gz BZip2:bz2:bz2 ZStandard:zst:zst Deflate:deflate:deflate \
             Lz4:lz4:hadoop Snappy:snappy:snappy; do
             IFS=: read -r class extension format <<<$case

@@ -78,7 +78,7 @@ partition -D mapreduce.partition.keypartitioner.options=-k2,2 -D num.key.fields.
 says mapreduce.partition.keypartitioner.options
 # Hadoop's hash of the field "kN" is 31 * 107 + 48 + N.
 for part in 0 1 2; do
-    awk -v part=$part '(31 * 107 + 48 + substr($1, 2)) % 3 == part { print $0 "\t" }' in | sort |
+    awk -v part=$part '(31 * 107 + 48 + substr($1, 2)) % 3 == part' in | sort |
         cmp - out/part-0000$part
 done
 "#,
@@ -154,7 +154,6 @@ refused 'aggregate is not supported' -io typedbytes -reducer aggregate
 refused 'KeyFieldBasedPartitioner is not supported' -io rawbytes -partitioner KeyFieldBasedPartitioner
 refused SequenceFileInputFormat -inputformat org.apache.hadoop.mapred.SequenceFileInputFormat
 refused SequenceFileOutputFormat -outputformat org.apache.hadoop.mapred.SequenceFileOutputFormat
-refused 'needs a shell' -mapper 'cut -f1 | sed s/foo/bar/g'
 refused hdfs://host/x -files hdfs://host/x
 "#,
     );

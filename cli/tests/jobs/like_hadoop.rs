@@ -12,8 +12,8 @@ BEGIN { print "header"; fflush() }
 { key = $1; sum += $2 }
 END { print key "\t" sum + 0; print "reporter:counter:g,keys,1" >"/dev/stderr" }
 END
-streaming -input in -file sum.awk -reducer 'awk -f sum.awk' -numReduceTasks 4
-printf 'header\t\na\t3\n' >expected
+streaming -input in -file sum.awk -reducer 'awk -f sum.awk' -numReduceTasks 4 -verbose
+printf 'header\na\t3\n' >expected
 output_is expected
 test "$(ls out | grep -c part)" = 4
 grep -q 'keys=1$' stdout

@@ -7,15 +7,14 @@ fn input_without_files_is_reported() {
     bash(
         r#"
         mkdir empty hidden full special
-        echo a >hidden/_data; echo b >hidden/.data; echo c >full/data; mkfifo special/pipe
-        touch full/_SUCCESS
+        echo a >hidden/_metadata; echo b >hidden/.data; echo c >full/data; mkfifo special/pipe
         copy full; [ ! -s stderr ]
         copy empty; says 'found 0 files to read in 1 of 1 inputs'; says /empty
-        copy full hidden empty; says '2 of 3 inputs'; says 'skipped 2 name(s)'; output_is full/data
+        copy full hidden empty; says '2 of 3 inputs'; says 'skipped 2 hidden name(s)'; output_is full/data
         copy --json special; says 'skipped 1 pipe'
-        streaming -input hidden; says 'skipped 2 name(s)'
+        streaming -input hidden; says 'skipped 2 hidden name(s)'
         if copy 'hidden/*'; then fail 'a pattern matched'; fi
-        says '(0 files)'; says 'skipped 2 name(s)'
+        says '(0 files)'; says 'skipped 2 hidden name(s)'
         if copy "full/{data,$(seq -s , 40)}{,$(seq -s , 40)}"; then fail 'braces were cut short'; fi
         says combinations
         "#,
@@ -30,8 +29,6 @@ fn records_that_a_parser_skips_are_counted() {
         run urls log; says "skipped $(grep -vc GET log) line(s)"
         printf '%s\n' $'http://a/\tword' 'http://b/ word' word >documents
         run vectors documents; says "skipped $(grep -vc $'\t' documents) line(s)"
-        echo '<a href=x> <A HREF="y"> <a href=""> <a href="z' >page
-        run links page; says 'skipped 2 link(s)'; [ "$(cut -f 1 out/part-*)" = y ]
         head -n 1 log >clean; run urls clean; [ ! -s stderr ]
         "#,
     );
@@ -49,7 +46,7 @@ fn any_file_name_can_be_given() {
             echo "$name" >"$name"
             reads_as "$name" "$name"
             streaming -input "$name" -reducer NONE
-            tr -d '\t' <out/part-00000 | cmp - "$name"
+            output_is "$name"
         done
         copy 'a?'; says 'would match 1 other'
         reads_as $'caf\xe9' $'*\xe9'
@@ -61,7 +58,7 @@ fn any_file_name_can_be_given() {
         streaming -input "file://$PWD/a,file://$PWD/b"; [ "$(wc -l <out/part-00000)" = 2 ]
         if copy s3://bucket/a; then fail 'read a remote URI'; fi; says s3://bucket/a
         if copy $'absent\xe9'; then fail 'read a missing file'; fi; says 'absent\xe9'
-        plumeria mr run index --local --reduces 1 $'caf\xe9' "file://$PWD/out%5B%E9]"
+        plumeria mr run index --local --raw --reduces 1 $'caf\xe9' "file://$PWD/out%5B%E9]"
         [ "$(cat $'out[\xe9]/part-00000')" = $'caf\xe9\tcaf\xe9' ]
         "#,
     );

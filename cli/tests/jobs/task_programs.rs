@@ -100,14 +100,14 @@ output_is expected
 }
 
 #[test]
-fn crlf_ends_a_line_of_program_output() {
+fn reducer_reads_lines_without_their_cr() {
     bash(
         r#"
 printf 'b\t1\na\t2\nc\n' >in
 crlf="sed 's/$/\r/'"
 sed '/\t/!s/$/\t/' in | sort >expected
-for option in -mapper -combiner -reducer; do
-    streaming -input in $option "$crlf"
+for option in -mapper -combiner; do
+    streaming -input in $option "$crlf" -reducer cat
     output_is expected $option
 done
 "#,

@@ -1,4 +1,4 @@
-//! The paths of Hadoop Streaming jobs on a mounted cluster: `hdfs:` URIs and task variables.
+//! Hadoop Streaming jobs on a mounted cluster: `hdfs:` URIs, task variables, and input that changes.
 
 use crate::{harness::Cluster, shell::sh};
 
@@ -22,6 +22,31 @@ report='cmp "$mapreduce_map_input_file" - && test -d "$mapreduce_output_fileoutp
 $P mr streaming --cluster data -input hdfs:///input.txt -output hdfs:///paths -reducer NONE \
     -D plumeria.shell=true -mapper "$report"
 test "$(cut -f1 mnt/paths/part-00000; cat mnt/paths/side)" = "$PWD/mnt/input.txt"$'\n'side
+"#,
+    );
+}
+
+#[test]
+fn job_reads_one_state_of_its_input() {
+    let cluster = Cluster::new();
+    cluster.start(&[]);
+    sh(
+        &cluster,
+        r#"
+# The mapper has read more than the start of its input, and less than the whole, when it changes the file.
+cat >change.sh <<'END'
+read -r first; eval "$CHANGE"; wc -l
+END
+job() {
+    yes "$(printf %0999d 5)" | head -n 30000 >mnt/in || true
+    $P mr streaming -input mnt/in -output "mnt/$1" -reducer NONE -mapper 'sh change.sh' -cmdenv "CHANGE=$2" 2>&1
+}
+job appended "echo 1 >>$PWD/mnt/in"
+test "$(cat mnt/appended/part-00000)" = 29999
+overwrite="for at in 500000 29000000; do printf 6 | dd of=$PWD/mnt/in bs=1 seek=\$at conv=notrunc; done"
+if job overwritten "$overwrite" >log; then exit 1; fi
+grep -q '/in: the file was rewritten' log
+test ! -e mnt/overwritten
 "#,
     );
 }

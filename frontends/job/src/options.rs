@@ -30,7 +30,7 @@ pub struct JobOptions {
     /// input order].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=10_000))]
     pub(crate) reduces: Option<u32>,
-    /// Also read files whose names start with `.` or `_`.
+    /// Also read files whose names start with a dot, and bookkeeping files such as _SUCCESS.
     #[arg(long)]
     pub(crate) all_files: bool,
     /// Read the bytes of input files as they are: do not decompress, transcode or refuse any file.

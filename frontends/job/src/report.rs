@@ -9,10 +9,9 @@ use serde_json::{Map, Value, json};
 use tokio::sync::watch;
 
 /// The group and name of each counter of skipped input, and what the counter counts.
-const SKIP_COUNTERS: [(&str, &str, &str); 5] = [
+const SKIP_COUNTERS: [(&str, &str, &str); 4] = [
     ("urls", "other lines", "line(s) without a request of the form \"METHOD URL ...\""),
     ("vectors", "other lines", "line(s) not of the form URL, tab, text"),
-    ("links", "unparsed links", "link(s) whose href value is not quoted on one line"),
     ("Map-Reduce Framework", "Map skipped records", "record(s) on which the mapper failed"),
     ("Map-Reduce Framework", "Reduce skipped groups", "key(s) on which the reducer failed"),
 ];
@@ -127,11 +126,6 @@ fn warn_of_skipped_records(summary: &Summary) {
             tracing::warn!("skipped {count} {what}");
         }
     }
-}
-
-/// Prints all counters in Hadoop's format.
-pub fn counters(summary: &Summary, output: Output) {
-    counter_lines(summary).iter().for_each(|line| output.line(line));
 }
 
 /// All counters in Hadoop's format.

@@ -151,8 +151,7 @@ pub async fn run_watched(
     timeout: Duration,
     watch: &Watch,
 ) -> Outcome<Summary> {
-    let spec = submission.spec.clone();
-    let summary = tokio::select! {
+    tokio::select! {
         biased;
         result = submit::run(world, target, submission, timeout, watch) => result,
         error = world.tasks.wait_for_thread_shortage() => Err(Failure::new(
@@ -162,9 +161,5 @@ pub async fn run_watched(
                  delete the job's output directory if it is not running on other workers"
             ),
         )),
-    }?;
-    for warning in mapreduce::warnings_after(&spec, &summary.counters) {
-        tracing::warn!("{warning}");
     }
-    Ok(summary)
 }

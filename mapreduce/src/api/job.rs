@@ -11,7 +11,8 @@ use super::{
 };
 use crate::{
     data::{
-        input::record::RecordFormat,
+        input::{record::RecordFormat, text::TextNeeds},
+        shuffle::count_table::overflow,
         shuffle::order::{self, Partition},
     },
     error::Error,
@@ -43,6 +44,7 @@ pub struct Job {
     pub(crate) total_order: bool,
     pub(crate) format: OutputFormat,
     pub(crate) rule: Option<RecordFormat>,
+    pub(crate) needs: TextNeeds,
 }
 
 /// Configures a job whose intermediate keys are `K` and values are `V`. Convert the builder into a
@@ -71,6 +73,7 @@ impl Job {
             total_order: false,
             format: OutputFormat::LINES,
             rule: M::Input::rule(),
+            needs: TextNeeds::Bytes,
         };
         JobBuilder { job, types: PhantomData }
     }
@@ -105,6 +108,12 @@ impl<K: Key, V: Datum> JobBuilder<K, V> {
     #[must_use]
     pub fn total_order(mut self) -> Self {
         self.job.total_order = true;
+        self
+    }
+
+    /// Sets what the mapper needs of its lines, unless the input is raw.
+    pub(crate) fn needs(mut self, needs: TextNeeds) -> Self {
+        self.job.needs = needs;
         self
     }
 
@@ -167,7 +176,7 @@ impl<K: Key> Reducer for SumReducer<K> {
     ) -> Result<(), Error> {
         let mut sum = 0_u64;
         while let Some(value) = values.next()? {
-            sum = sum.saturating_add(value);
+            sum = sum.checked_add(value).ok_or_else(overflow)?;
         }
         out.emit(key, sum)
     }

@@ -26,6 +26,19 @@ fn distinct(values: &mut Values<'_, Raw>) -> Result<Vec<Vec<u8>>, Error> {
     Ok(names)
 }
 
+/// A file's name for a list. Spaces, control characters and `%` are written as in a URL.
+pub(super) fn listed_name(path: &str) -> Vec<u8> {
+    let mut name = Vec::new();
+    for &byte in fs::path::unescape(path).iter() {
+        if byte.is_ascii_control() || b" %".contains(&byte) {
+            name.extend(percent_encoding::percent_encode_byte(byte).bytes());
+        } else {
+            name.push(byte);
+        }
+    }
+    name
+}
+
 /// How the distinct values of a key are emitted.
 #[derive(Clone)]
 pub(super) enum Distinct {

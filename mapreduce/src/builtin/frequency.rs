@@ -4,6 +4,7 @@ use std::marker::PhantomData;
 
 use crate::{
     api::{Emitter, Job, Lines, Mapper, Raw, Record, SumReducer},
+    data::input::text::TextNeeds,
     error::Error,
 };
 
@@ -13,6 +14,7 @@ pub(super) trait Tokenizer: 'static {
     const FOUND_COUNTER: (&'static str, &'static str);
     /// Name of the counter of lines without a token, if the job has one.
     const UNMATCHED_COUNTER: Option<&'static str>;
+    const NEEDS: TextNeeds;
 
     /// Calls `take` with each token in `line`.
     fn find(line: &[u8], take: impl FnMut(&[u8]) -> Result<(), Error>) -> Result<(), Error>;
@@ -62,5 +64,5 @@ impl<T: Tokenizer> Mapper for Map<T> {
 /// Builds the job, which takes no arguments.
 pub(super) fn job<T: Tokenizer>(_: &[String]) -> Result<Job, Error> {
     let map = Map::<T> { found: 0, unmatched: 0, tokenizer: PhantomData };
-    Ok(Job::builder(map, SumReducer::default()).sum().into())
+    Ok(Job::builder(map, SumReducer::default()).sum().needs(T::NEEDS).into())
 }

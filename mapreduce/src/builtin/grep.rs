@@ -5,6 +5,7 @@ use memchr::memmem::Finder;
 
 use crate::{
     api::{Emitter, IdentityReducer, Job, Lines, Mapper, Raw, Record},
+    data::input::text::TextNeeds,
     error::Error,
 };
 
@@ -41,6 +42,10 @@ pub(super) fn job(arguments: &[String]) -> Result<Job, Error> {
     let [pattern] = arguments else {
         return Err(Error::Spec("grep takes one pattern".to_owned()));
     };
+    if pattern.contains(['\n', '\r']) {
+        return Err(Error::Spec("the pattern has a line break, so no line can match".to_owned()));
+    }
     let finder = Finder::new(pattern.as_bytes()).into_owned();
-    Ok(Job::builder(Map { finder, matches: 0 }, IdentityReducer::default()).into())
+    let job = Job::builder(Map { finder, matches: 0 }, IdentityReducer::default());
+    Ok(job.needs(if pattern.is_ascii() { TextNeeds::Bytes } else { TextNeeds::Utf8 }).into())
 }

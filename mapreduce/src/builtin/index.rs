@@ -1,9 +1,12 @@
 //! Inverted index: for each word, the sorted, space-separated names of the files that contain it.
 
-use super::{distinct::Distinct, wordcount::words};
+use super::{
+    distinct::{Distinct, listed_name},
+    wordcount::words,
+};
 use crate::{
     api::{Emitter, Job, Lines, Mapper, Raw, Record},
-    data::shuffle::count_table::CountTable,
+    data::{input::text::TextNeeds, shuffle::count_table::CountTable},
     error::Error,
 };
 
@@ -32,7 +35,7 @@ impl Mapper for Map {
     ) -> Result<(), Error> {
         if record.path != self.file || self.seen.bytes() > MAX_SEEN_BYTES {
             self.file.replace_range(.., record.path);
-            self.name = fs::path::unescape(record.name()).into_owned();
+            self.name = listed_name(record.name());
             self.seen = CountTable::default();
         }
         let name = self.name.as_slice();
@@ -46,5 +49,5 @@ impl Mapper for Map {
 }
 
 pub(super) fn job(_: &[String]) -> Result<Job, Error> {
-    Ok(Job::builder(Map::default(), Distinct::Listed).into())
+    Ok(Job::builder(Map::default(), Distinct::Listed).needs(TextNeeds::Words).into())
 }

@@ -1,37 +1,32 @@
 //! Reverse web-link graph (MapReduce, OSDI'04, section 2.3): for each link target, the pages that
-//! link to it. Pages are HTML files. A link is a quoted `href` value on a single line; other
-//! `href` attributes are counted as `unparsed links`.
+//! link to it. Pages are HTML files, and a link is the `href` attribute of any element.
 
-use memchr::memmem::Finder;
+use html5gum::{DefaultEmitter, Token, Tokenizer};
 
-use super::distinct::Distinct;
+use super::distinct::{Distinct, listed_name};
 use crate::{
     api::{Emitter, Job, Lines, Mapper, Raw, Record},
     error::Error,
 };
 
-#[derive(Clone)]
+#[derive(Clone, Default)]
 struct Map {
-    finders: [Finder<'static>; 2],
     links: u64,
-    unparsed: u64,
 }
 
-/// Parses the text after `href` and returns the quoted target without its fragment.
-fn target(text: &[u8]) -> Option<&[u8]> {
-    let link = quoted(value(text)?)?;
-    let link = &link[..memchr::memchr(b'#', link).unwrap_or(link.len())];
-    Some(link.trim_ascii()).filter(|link| !link.is_empty())
-}
-
-/// The text after the equals sign of an attribute.
-fn value(text: &[u8]) -> Option<&[u8]> {
-    Some(text.trim_ascii_start().strip_prefix(b"=")?.trim_ascii_start())
-}
-
-fn quoted(text: &[u8]) -> Option<&[u8]> {
-    let (quote, rest) = text.split_first().filter(|(quote, _)| matches!(quote, b'"' | b'\''))?;
-    Some(&rest[..memchr::memchr(*quote, rest)?])
+/// The targets of the links in `page`, without their fragments.
+pub(crate) fn targets(page: &[u8]) -> impl Iterator<Item = Vec<u8>> {
+    let mut emitter = DefaultEmitter::default();
+    // The text of a script or a style has no tags.
+    emitter.naively_switch_states(true);
+    Tokenizer::new_with_emitter(page, emitter).flatten().filter_map(|token| {
+        let Token::StartTag(tag) = token else { return None };
+        let link = tag.attributes.get(&b"href"[..])?.split(|byte| *byte == b'#').next()?;
+        // Browsers ignore tabs and line breaks in a URL.
+        let mut link = link.trim_ascii().to_vec();
+        link.retain(|byte| !b"\t\r\n".contains(byte));
+        (!link.is_empty()).then_some(link)
+    })
 }
 
 impl Mapper for Map {
@@ -44,50 +39,37 @@ impl Mapper for Map {
         record: &Record<'_, Lines>,
         out: &mut Emitter<'_, Raw, Raw>,
     ) -> Result<(), Error> {
-        for finder in &self.finders {
-            for at in finder.find_iter(record.data) {
-                let text = &record.data[at + finder.needle().len()..];
-                if let Some(target) = target(text) {
-                    self.links += 1;
-                    out.emit(target, &fs::path::unescape(record.path))?;
-                } else if value(text).is_some_and(|value| quoted(value).is_none()) {
-                    self.unparsed += 1;
-                }
-            }
-        }
-        Ok(())
+        let name = listed_name(record.path);
+        targets(record.data).try_for_each(|target| {
+            self.links += 1;
+            out.emit(&target, &name)
+        })
     }
 
     fn finish(&mut self, out: &mut Emitter<'_, Raw, Raw>) -> Result<(), Error> {
         out.count("links", "links", self.links);
-        out.count("links", "unparsed links", self.unparsed);
         Ok(())
     }
 }
 
+/// The job needs [`RecordFormat::WholeText`](crate::RecordFormat::WholeText).
 pub(super) fn job(_: &[String]) -> Result<Job, Error> {
-    let finders = ["href", "HREF"].map(Finder::new);
-    Ok(Job::builder(Map { finders, links: 0, unparsed: 0 }, Distinct::Listed)
-        .combine(Distinct::Once)
-        .into())
+    Ok(Job::builder(Map::default(), Distinct::Listed).combine(Distinct::Once).into())
 }
 
 #[cfg(test)]
 mod tests {
-    use super::target;
-
     #[test]
-    fn target_is_quoted_and_has_no_fragment() {
-        for (text, expected) in [
-            ("=\"http://a/b\">", Some("http://a/b")),
-            (" = '/c#part' x", Some("/c")),
-            ("=\"#top\"", None),
-            ("=bare", None),
-            ("=\"open", None),
-            ("lang=\"en\"", None),
+    fn links_are_those_that_a_browser_sees() {
+        for (page, expected) in [
+            ("<a href=\"http://a/b\">", "http://a/b"),
+            ("<A\nHref = '/c#part' x><link href=bare>", "/c bare"),
+            ("<a href='?a=1&amp;b=\n2'>", "?a=1&b=2"),
+            ("<a href=\"#top\"><a hreflang=en data-href=x><a href=\"open", ""),
+            ("<!-- <a href=old>\n --> href='text' <script>'<a href=code>'</script>", ""),
         ] {
-            let found = target(text.as_bytes());
-            assert_eq!(found, expected.map(str::as_bytes), "{text}");
+            let found = Vec::from_iter(super::targets(page.as_bytes())).join(&b' ');
+            assert_eq!(found, expected.as_bytes(), "{page}");
         }
     }
 }

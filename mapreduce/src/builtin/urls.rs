@@ -2,7 +2,7 @@
 //! the Common Log Format.
 
 use super::frequency::Tokenizer;
-use crate::error::Error;
+use crate::{data::input::text::TextNeeds, error::Error};
 
 /// The URL of `... "METHOD URL PROTOCOL" ...`.
 fn url(line: &[u8]) -> Option<&[u8]> {
@@ -19,6 +19,7 @@ pub(super) enum Urls {}
 impl Tokenizer for Urls {
     const FOUND_COUNTER: (&'static str, &'static str) = ("urls", "requests");
     const UNMATCHED_COUNTER: Option<&'static str> = Some("other lines");
+    const NEEDS: TextNeeds = TextNeeds::Bytes;
 
     fn find(line: &[u8], take: impl FnMut(&[u8]) -> Result<(), Error>) -> Result<(), Error> {
         url(line).map_or(Ok(()), take)

@@ -7,7 +7,7 @@ use std::{cmp::Reverse, collections::BinaryHeap};
 use super::wordcount::words;
 use crate::{
     api::{Emitter, Job, KeyValueLines, Mapper, Partitioner, Raw, Record, Reducer, Values},
-    data::shuffle::count_table,
+    data::{input::text::TextNeeds, shuffle::count_table},
     error::Error,
 };
 
@@ -128,7 +128,7 @@ pub(super) fn job(arguments: &[String]) -> Result<Job, Error> {
     let terms = terms
         .ok_or_else(|| Error::Spec("the number of terms must be a positive number".to_owned()))?;
     let vector = Vector { terms, host: None, best: BinaryHeap::new() };
-    Ok(Job::builder(Map::default(), vector).sum().partition(ByHost).into())
+    Ok(Job::builder(Map::default(), vector).sum().partition(ByHost).needs(TextNeeds::Words).into())
 }
 
 #[cfg(test)]

@@ -1,8 +1,7 @@
-//! Word count, with output lines `word TAB count`. Words are separated by whitespace as defined by
-//! the C locale.
+//! Word count, with output lines `word TAB count`. Words are separated by white space, which [`TextNeeds::Words`] has made ASCII.
 
 use super::frequency::Tokenizer;
-use crate::error::Error;
+use crate::{data::input::text::TextNeeds, error::Error};
 
 /// Bytes scanned at once: one per bit of a `u64` mask.
 const BLOCK: usize = 64;
@@ -63,6 +62,7 @@ pub(super) enum Words {}
 impl Tokenizer for Words {
     const FOUND_COUNTER: (&'static str, &'static str) = ("wordcount", "words");
     const UNMATCHED_COUNTER: Option<&'static str> = None;
+    const NEEDS: TextNeeds = TextNeeds::Words;
 
     fn find(line: &[u8], take: impl FnMut(&[u8]) -> Result<(), Error>) -> Result<(), Error> {
         words(line, take)

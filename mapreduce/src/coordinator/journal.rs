@@ -20,6 +20,7 @@ use crate::{
     bug::Bug,
     data::{counters::Counters, files::Files, input::plan::Split},
     error::Error,
+    proto::RangeRead,
     protocol::{election::Term, spec::encoding::encoded_version},
 };
 
@@ -70,6 +71,11 @@ impl Begin {
         if self.version <= UNSHARED_VERSION { Rules::Version6 } else { Rules::Current }
     }
 
+    /// Whether the journal may have [`Entry::Read`], which a standby of release 0.6.0 cannot decode.
+    pub(crate) const fn records_reads(&self) -> bool {
+        self.version >= 8
+    }
+
     /// Rejects a journal whose version this release cannot read.
     pub(crate) fn check(&self) -> Result<(), Error> {
         if (MIN_VERSION..=VERSION).contains(&self.version) {
@@ -89,6 +95,8 @@ pub(crate) enum Entry {
     Continued { after: Term, length: u64 },
     /// A worker was added, with the next number.
     Worker { address: String },
+    /// An attempt of a map has read these ranges.
+    Read { map: u32, ranges: Vec<RangeRead> },
     /// An event was applied to the state machine.
     #[serde(rename = "Told")]
     Applied {

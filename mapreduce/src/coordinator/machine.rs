@@ -16,7 +16,10 @@ use super::{
 use crate::{
     data::{
         counters::{Counters, JOB, name},
-        input::plan::{NodeNo, Split},
+        input::{
+            checksums::RangesRead,
+            plan::{NodeNo, Split},
+        },
     },
     protocol::{
         progress::{Failure, LostWorker, Skip},
@@ -47,6 +50,7 @@ type SplitLocality = (u64, Vec<(NodeNo, u64)>);
 /// The state machine of a job.
 pub(crate) struct StateMachine {
     pub(crate) scheduler: Scheduler,
+    pub(crate) ranges_read: RangesRead,
     workers: Vec<String>,
     held: Vec<SplitLocality>,
     /// The counters of each task's accepted attempt.
@@ -85,6 +89,7 @@ impl StateMachine {
         let preferred_hosts = splits.iter().map(Split::preferred_hosts).collect();
         Self {
             scheduler: Scheduler::new(preferred_hosts, spec.reduces, limits),
+            ranges_read: RangesRead::default(),
             workers: workers.clone(),
             held: splits.iter().map(|split| (split.bytes, split.held.clone())).collect(),
             counters: BTreeMap::new(),

@@ -65,7 +65,7 @@ async fn first_records(
     // A plain piece needs one small read, without the read-ahead of a scan.
     if !options.line_ranges && !options.is_bzip2_range(piece) {
         let length = SAMPLE_BYTES.min(piece.length);
-        let parts = read_exact(files, piece, piece.offset, length).await?;
+        let parts = read_exact(files, piece, piece.offset, length).await?.parts;
         if piece.offset > 0 || options.detect(&parts, &piece.path) == Content::Plain {
             let end = piece.offset + length;
             let mut parser = RecordParser::new(&options.record_format, piece.offset, end);

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::proto;
+use crate::{error::Error, proto};
 
-/// Maximum number of counters that a job's programs can create. Further ones are dropped.
+/// Maximum number of counters that a job's programs can create. A further one fails the job.
 pub(crate) const MAX_COUNTERS: usize = 1000;
 /// Maximum length of a group or counter name in bytes.
 const MAX_NAME_BYTES: usize = 256;
@@ -50,8 +50,8 @@ pub(crate) mod name {
     pub(crate) const REMOTE_BYTES: &str = "Remote bytes";
     /// In [`super::JOB`]: changes to counters beyond [`super::MAX_COUNTERS`].
     pub(crate) const DROPPED_UPDATES: &str = "Dropped counter updates";
-    /// In [`super::JOB`]: programs that failed inside a pipe, without failing their attempt.
-    pub(crate) const FAILED_PIPE_STAGES: &str = "Failed pipe stages";
+    /// In [`super::JOB`]: changes that are malformed, overflow a counter, or have too long a name.
+    pub(crate) const INVALID_UPDATES: &str = "Invalid counter updates";
     /// In [`super::SKIPPING`].
     pub(crate) const PROCESSED_RECORDS: &str = "MapProcessedRecords";
     /// In [`super::SKIPPING`].
@@ -94,7 +94,7 @@ const OWN: [(&str, &[&str]); 4] = [
             name::LOCAL_BYTES,
             name::REMOTE_BYTES,
             name::DROPPED_UPDATES,
-            name::FAILED_PIPE_STAGES,
+            name::INVALID_UPDATES,
         ],
     ),
     (BYTES, &[name::BYTES_READ, name::BYTES_WRITTEN, name::FILES_READ]),
@@ -146,20 +146,48 @@ impl Counters {
     }
 
     pub(crate) fn add(&mut self, group: &str, name: &str, amount: u64) {
-        self.change(group, name, i64::try_from(amount).unwrap_or(i64::MAX));
+        match i64::try_from(amount) {
+            Ok(amount) => self.change(group, name, amount),
+            Err(_) => self.refuse(name::INVALID_UPDATES),
+        }
     }
 
     /// Adds a signed amount, because programs may decrement counters.
     pub(crate) fn change(&mut self, group: &str, name: &str, amount: i64) {
-        let (group, name) = (truncate_name(group), truncate_name(name));
         if let Some(value) = self.groups.get_mut(group).and_then(|names| names.get_mut(name)) {
-            *value = value.saturating_add(amount);
-            return;
+            match value.checked_add(amount) {
+                Some(sum) => *value = sum,
+                None => self.refuse(name::INVALID_UPDATES),
+            }
+        } else if group.len().max(name.len()) > MAX_NAME_BYTES {
+            self.refuse(name::INVALID_UPDATES);
+        } else if self.is_full() && !is_own(group, name) {
+            self.refuse(name::DROPPED_UPDATES);
+        } else {
+            self.groups.entry(group.to_owned()).or_default().insert(name.to_owned(), amount);
         }
-        if self.is_full() && !is_own(group, name) {
-            return self.change(JOB, name::DROPPED_UPDATES, 1);
-        }
-        self.groups.entry(group.to_owned()).or_default().insert(name.to_owned(), amount);
+    }
+
+    /// Counts a change that was not made, for [`Self::check`].
+    pub(crate) fn refuse(&mut self, reason: &str) {
+        let count =
+            self.groups.entry(JOB.to_owned()).or_default().entry(reason.to_owned()).or_default();
+        *count = count.saturating_add(1);
+    }
+
+    /// Fails unless all counters are exact.
+    pub(crate) fn check(&self) -> Result<(), Error> {
+        let problem = if self.get(JOB, name::DROPPED_UPDATES) != 0 {
+            format!("the job has more than {MAX_COUNTERS} counters: emit such values as records")
+        } else if self.get(JOB, name::INVALID_UPDATES) != 0 {
+            format!(
+                "a counter cannot be kept exactly: it needs a group and a name of at most {MAX_NAME_BYTES} \
+                 bytes, and whole numbers whose sum has 64 bits, as in reporter:counter:GROUP,NAME,1"
+            )
+        } else {
+            return Ok(());
+        };
+        Err(Error::Job(problem))
     }
 
     /// Whether the programs have created [`MAX_COUNTERS`].
@@ -185,11 +213,6 @@ impl Counters {
     }
 }
 
-fn truncate_name(text: &str) -> &str {
-    let end = (0..=MAX_NAME_BYTES.min(text.len())).rev().find(|end| text.is_char_boundary(*end));
-    &text[..end.unwrap_or(0)]
-}
-
 impl From<&Counters> for proto::Counters {
     fn from(counters: &Counters) -> Self {
         let counter = |(group, name, value): (&str, &str, i64)| proto::Counter {
@@ -213,7 +236,7 @@ impl From<&proto::Counters> for Counters {
 
 #[cfg(test)]
 mod tests {
-    use super::{Counters, FRAMEWORK, JOB, MAX_COUNTERS, MAX_NAME_BYTES, OWN, name};
+    use super::{Counters, FRAMEWORK, MAX_COUNTERS, MAX_NAME_BYTES, OWN, name};
     use crate::proto;
 
     #[test]
@@ -222,16 +245,12 @@ mod tests {
         counters.add("g", "a", 2);
         counters.add("g", "a", 3);
         counters.change("g", "a", -1);
-        counters.add("h", "a", u64::MAX);
         counters.add("h", "a", 1);
         let back = Counters::from(&proto::Counters::from(&counters));
         assert_eq!(back, counters);
         let mut twice = counters.clone();
         twice.merge(&back);
-        assert_eq!(
-            (twice.get("g", "a"), twice.get("h", "a"), twice.get("x", "y")),
-            (8, i64::MAX, 0)
-        );
+        assert_eq!((twice.get("g", "a"), twice.get("h", "a"), twice.get("x", "y")), (8, 2, 0));
     }
 
     #[test]
@@ -255,13 +274,22 @@ mod tests {
     }
 
     #[test]
-    fn counter_count_and_names_are_limited() {
-        let mut counters = Counters::default();
-        for number in 0..3000 {
-            counters.add("g", &format!("{number}{}", "\u{e9}".repeat(400)), 1);
+    fn counter_that_cannot_be_exact_is_an_error() {
+        let changes: [fn(&mut Counters); 4] = [
+            |it| it.add("g", "one more", 1),
+            |it| it.add("g", "0", u64::MAX),
+            |it| it.change("g", "0", i64::MAX),
+            |it| {
+                *it = Counters::default();
+                it.add("g", &"n".repeat(MAX_NAME_BYTES + 1), 1);
+            },
+        ];
+        for change in changes {
+            let mut counters = Counters::default();
+            (0..MAX_COUNTERS).for_each(|number| counters.add("g", &number.to_string(), 1));
+            counters.check().unwrap();
+            change(&mut counters);
+            assert!(Counters::from(&proto::Counters::from(&counters)).check().is_err());
         }
-        assert_eq!(counters.iter().filter(|(group, ..)| *group == "g").count(), MAX_COUNTERS);
-        assert_eq!(counters.get(JOB, name::DROPPED_UPDATES), 2000);
-        assert!(counters.iter().all(|(_, name, _)| name.len() <= MAX_NAME_BYTES));
     }
 }

@@ -1,6 +1,7 @@
 //! Job input: finding files, planning splits, decoding them, and parsing records.
 
 pub(crate) mod bzip2;
+pub(crate) mod checksums;
 pub(crate) mod csv;
 mod decode;
 pub(crate) mod detect;
@@ -15,5 +16,6 @@ pub(crate) mod probe;
 pub(crate) mod read;
 pub(crate) mod record;
 pub(crate) mod scan;
+pub(crate) mod text;
 mod utf16;
 pub(crate) mod version;

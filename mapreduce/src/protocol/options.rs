@@ -53,7 +53,7 @@ pub struct Options {
     pub json: bool,
     /// Port of the status page.
     pub page: Option<u16>,
-    /// Print more details.
+    /// Also print the counters.
     pub verbose: bool,
     /// Hadoop properties that were set but have no effect.
     pub ignored: Vec<String>,
@@ -169,10 +169,10 @@ impl RawOptions {
         bytes.map(Some).ok_or_else(bad)
     }
 
-    /// Reads a boolean. As in Hadoop, an invalid value gives the default.
-    fn flag(&self, name: &str, default: bool) -> bool {
-        let text = self.get(name).unwrap_or_default().trim().to_ascii_lowercase();
-        text.parse().unwrap_or(default)
+    fn flag(&self, name: &str, default: bool) -> Result<bool, Error> {
+        let Some(text) = self.get(name) else { return Ok(default) };
+        let bad = |_| Error::Spec(format!("{name}={text}: expected true or false"));
+        text.trim().to_ascii_lowercase().parse().map_err(bad)
     }
 
     fn records(&self) -> Result<(RecordFormat, Option<Format>), Error> {
@@ -251,12 +251,12 @@ impl RawOptions {
         }
     }
 
-    fn backups(&self) -> (bool, bool) {
+    fn backups(&self) -> Result<(bool, bool), Error> {
         let allowed = |kind: &str| {
             let name = format!("mapreduce.{kind}.speculative");
             self.flag(&name, true)
         };
-        (allowed("map"), allowed("reduce"))
+        Ok((allowed("map")?, allowed("reduce")?))
     }
 
     fn attempts(&self) -> Result<(u32, u32), Error> {
@@ -298,12 +298,12 @@ impl RawOptions {
             // By default each task reads one file, because the file name is in its environment.
             together: self.input_class() == InputClass::CombineText,
             hidden: false,
-            nested: self.flag(nested, false),
+            nested: self.flag(nested, false)?,
             attempts: self.attempts()?,
             skip,
             skip_groups,
             early_percent: self.early_percent()?,
-            backups: self.backups(),
+            backups: self.backups()?,
             lazy: self.lazy,
             weight: self.weight()?,
             sort_bytes: sort.unwrap_or(0),

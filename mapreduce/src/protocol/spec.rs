@@ -98,7 +98,7 @@ pub struct JobSpec {
     pub split_bytes: u64,
     /// Small files may share a map task.
     pub together: bool,
-    /// Whether to read files whose names start with `.` or `_`.
+    /// Whether to read dot files, and the bookkeeping files of jobs.
     pub hidden: bool,
     /// Whether to read subdirectories of input directories.
     pub nested: bool,

@@ -6,11 +6,10 @@ pub(crate) mod encoding;
 pub(crate) mod java;
 pub(crate) mod lines;
 pub(crate) mod pack;
-pub(crate) mod pipes;
 pub(crate) mod properties;
 pub(crate) mod scripts;
+pub(crate) mod shell;
 mod typed_bytes;
-pub(crate) mod unchecked_pipes;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use super::task::default_timeout;
 use crate::error::Error;
-use encoding::Encodings;
+use encoding::{Encoding, Encodings};
 use lines::Format;
 
 /// The property that limits the length of property values in a program's environment.
@@ -91,9 +90,10 @@ pub struct Streaming {
     pub(crate) omits_key: bool,
     #[serde(default)]
     pub(crate) input_class: InputClass,
-    /// The commands are `bash -c TEXT`, and fail if any program in the text fails.
+    /// A line of the final output gets no separator that it has not had. Not so in the unfinished jobs
+    /// of earlier releases.
     #[serde(default)]
-    pub(crate) is_strict_shell: bool,
+    pub(crate) keeps_lines: bool,
     /// Whether a non-zero exit code fails the attempt.
     pub(crate) exit_counts: bool,
     /// A program is killed if it does not read, write or report for this long. Zero means never.
@@ -110,6 +110,17 @@ impl Streaming {
     /// The commands of the mapper, the combiner and the reducer.
     pub(crate) fn commands(&self) -> impl Iterator<Item = &CommandLine> {
         [&self.mapper, &self.combiner, &self.reducer].into_iter().flatten()
+    }
+
+    /// The separator that a record of `encoding` keeps before its value, if it reaches the final output
+    /// through no further program. So the output can tell an empty value from none.
+    pub(crate) fn kept_separator(&self, encoding: Encoding) -> Option<&str> {
+        (self.keeps_lines && encoding == Encoding::Text).then_some(&self.output)
+    }
+
+    /// As [`Self::kept_separator`], for the records of the mapper and the combiner.
+    pub(crate) fn kept_map_separator(&self) -> Option<&str> {
+        self.kept_separator(self.encodings.map_output).filter(|_| self.reducer.is_none())
     }
 
     /// Checks that each shipped file gets its own entry in the working directory. Any other name
@@ -152,7 +163,7 @@ impl Default for Streaming {
             with_offset: false,
             omits_key: false,
             input_class: InputClass::default(),
-            is_strict_shell: false,
+            keeps_lines: true,
             exit_counts: true,
             timeout: default_timeout(),
             memory: (None, None),

@@ -3,6 +3,7 @@
 
 use std::sync::atomic::Ordering;
 
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use super::{
@@ -22,6 +23,7 @@ use crate::{
         shuffle::sorted::SkipGroups,
     },
     error::Error,
+    proto::RangeRead,
 };
 
 /// The result of a map attempt.
@@ -29,6 +31,7 @@ pub(crate) struct MapDone {
     /// Size of each partition in bytes. Empty in a job without reduces.
     pub(crate) sizes: Vec<u64>,
     pub(crate) counters: Counters,
+    pub(crate) ranges: Vec<RangeRead>,
 }
 
 /// Runs a map attempt and adds its output to the store.
@@ -42,6 +45,7 @@ pub(crate) async fn run_map(ctx: &TaskContext, work: MapWork) -> Result<MapDone,
         pieces: work.pieces.clone(),
         to,
         read: ctx.monitor.read.clone(),
+        recorder: Some(Mutex::default()),
     };
     let (part, writer) = match ctx.spec.reduces {
         0 => {
@@ -59,11 +63,8 @@ pub(crate) async fn run_map(ctx: &TaskContext, work: MapWork) -> Result<MapDone,
             }
         }
     };
-    let reading = async {
-        reader.run().await;
-        Ok(())
-    };
-    let ((), mapped, written) =
+    let reading = async { Ok(reader.run().await) };
+    let (ranges, mapped, written) =
         tokio::try_join!(reading, mapping, async { Ok(write(writer).await) }).map_err(
             |aborted: Aborted| ctx.monitor.current.failed(&work.pieces, aborted.to_string()),
         )?;
@@ -86,7 +87,7 @@ pub(crate) async fn run_map(ctx: &TaskContext, work: MapWork) -> Result<MapDone,
     if let Some(output) = output {
         ctx.job.add(work.map, work.attempt, output);
     }
-    Ok(MapDone { sizes, counters })
+    Ok(MapDone { sizes, counters, ranges })
 }
 
 async fn write(file: Option<PartFile>) -> Result<u64, Error> {

@@ -5,6 +5,7 @@ mod failures;
 mod harness;
 mod input;
 mod lab;
+mod like_a_pipe;
 mod oracle;
 mod output;
 mod programs;

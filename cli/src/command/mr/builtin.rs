@@ -29,6 +29,7 @@ pub(super) async fn run(world: &World, job: &Job, timeout: Duration, output: Out
     };
     let records = match job {
         Job::Sort { record_bytes: Some(bytes), .. } => RecordFormat::Fixed(*bytes),
+        Job::Links(_) => RecordFormat::WholeText,
         _ => RecordFormat::Lines,
     };
     run_native(world, NativeJob::builtin(name, arguments), native, records, timeout, output).await

@@ -68,11 +68,10 @@ async fn submit(world: &World, arguments: &[String], timeout: Duration, output: 
     let (target, submission, output_dir) = prepare(world, options)?;
     let name = submission.spec.name.clone();
     let summary = run::run_with_progress(world, target, submission, page, timeout, output).await?;
-    report::counters(&summary, output);
-    report::print_summary(&summary, &name, &output_dir, output);
     if verbose {
-        output.line(&format!("{} attempts failed and were retried", summary.failures));
+        report::counter_lines(&summary).iter().for_each(|line| output.line(line));
     }
+    report::print_summary(&summary, &name, &output_dir, output);
     Ok(())
 }
 

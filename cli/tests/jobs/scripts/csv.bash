@@ -34,15 +34,6 @@ gzip -1 -k in.csv
 rows -D dfs.blocksize=1k -input in.csv.gz -mapper '/usr/bin/python3 map.py , utf-8'
 output_is expected gzip
 
-# Without the format, a split table gives a warning.
-streaming -input in.csv -D dfs.blocksize=20k
-says 'in.csv is split as plain text'
-says CsvInputFormat
-streaming -input in.csv
-[ ! -s stderr ]
-streaming -input in.csv -D dfs.blocksize=20k -inputformat TextInputFormat
-[ ! -s stderr ]
-
 # A skipped row is left out whole, and the header never is.
 cat >picky.py <<'END'
 import csv, sys
@@ -54,5 +45,5 @@ for row in csv.DictReader(sys.stdin):
 END
 printf 'n,note\nbad,"a\nb"\n2,c\n' >bad.csv
 rows -input bad.csv -mapper '/usr/bin/python3 picky.py' -D mapreduce.map.skip.maxrecords=1
-printf '2\t\n' >expected
+printf '2\n' >expected
 output_is expected

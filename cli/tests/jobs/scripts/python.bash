@@ -8,7 +8,7 @@ import json, sys
 for line in sys.stdin:
     print(json.loads(line)["a"])
 END
-printf '1\t\n' >expected
+printf '1\n' >expected
 mkdir src
 cp map.py src/other.py
 for mapper in 'python3 map.py' map.py 'python3 -u src/other.py'; do

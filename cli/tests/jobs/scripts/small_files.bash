@@ -4,7 +4,7 @@ mkdir in
 for number in $(seq 100 299); do printf '%s' "$number" >"in/$number"; done
 streaming -input in -mapper 'wc -l'
 says '200 small files take a task each; -inputformat CombineTextInputFormat'
-combined() { streaming -input in -inputformat org.apache.hadoop.mapred.lib.CombineTextInputFormat "$@"; }
+combined() { streaming -input in -inputformat CombineTextInputFormat "$@"; }
 combined -mapper 'wc -l'
 [ "$(awk '{ sum += $1 } END { print NR <= 2, sum }' out/part-*)" = '1 200' ]
 [ ! -s stderr ]
@@ -17,3 +17,7 @@ $1 == 105 { exit 1 }
 END
 combined -mapper 'awk -f picky.awk' && fail 'the bad record passes'
 says 'in/105, record 5'
+# Hadoop's own name of the class passes the offsets.
+streaming -input in/10[01] -inputformat org.apache.hadoop.mapred.lib.CombineTextInputFormat -mapper cat
+printf '0\t100\n0\t101\n' >expected
+output_is expected

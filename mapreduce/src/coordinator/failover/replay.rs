@@ -138,6 +138,9 @@ impl Replica {
                 }
                 (Entry::Continued { .. }, Some(_)) => {}
                 (Entry::Worker { address }, Some((_, machine))) => machine.add_worker(address),
+                (Entry::Read { map, ranges }, Some((_, machine))) => {
+                    machine.ranges_read.add(map, ranges);
+                }
                 (Entry::Applied { at, event, counters, digest }, Some((_, machine))) => {
                     let (description, before) = (format!("{event:?}"), machine.finished_tasks());
                     machine.apply(world::Time(at), event, counters);

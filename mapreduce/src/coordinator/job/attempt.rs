@@ -23,6 +23,7 @@ pub(super) enum Outcome {
     Done {
         sizes: Sizes,
         counters: Counters,
+        ranges: Vec<proto::RangeRead>,
     },
     Failed {
         reason: String,
@@ -95,7 +96,7 @@ impl AttemptRequest {
                     return Ok(Outcome::Fatal(reply.failed));
                 }
                 let record = reply.record.checked_sub(1);
-                let output = (Sizes::new(&reply.sizes), reply.counters);
+                let output = (Sizes::new(&reply.sizes), reply.counters, reply.ranges);
                 (reply.failed, output, Vec::new(), record)
             }
             Self::Reduce(request) => {
@@ -111,15 +112,16 @@ impl AttemptRequest {
                 }
                 let lost = reply.lost.iter().map(|lost| (lost.map, lost.attempt)).collect();
                 let group = reply.group.checked_sub(1);
-                (reply.failed, (Sizes::default(), reply.counters), lost, group)
+                (reply.failed, (Sizes::default(), reply.counters, Vec::new()), lost, group)
             }
         };
         if !failed.is_empty() {
             return Ok(Outcome::Failed { reason: failed, lost, record });
         }
-        let (sizes, counters) = output;
+        let (sizes, counters, ranges) = output;
         Ok(Outcome::Done {
             sizes,
+            ranges,
             counters: counters.as_ref().map(Counters::from).unwrap_or_default(),
         })
     }

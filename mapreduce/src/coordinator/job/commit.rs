@@ -51,6 +51,7 @@ impl JobDriver {
     pub(super) async fn finish(&mut self, watch: &Watch) -> Result<Summary, Error> {
         watch.progress.send_replace(self.progress(Phase::Finishing));
         let files = self.files();
+        self.verify_input(&files).await?;
         self.commit_side_files(files.as_ref()).await?;
         output::write_success_marker(files.as_ref(), &self.spec.output, self.id).await?;
         let stats = self.machine.scheduler.stats();
@@ -63,6 +64,17 @@ impl JobDriver {
             skips: self.machine.skips(),
             elapsed: self.now().since(Time::ZERO),
         })
+    }
+
+    /// Fails unless the maps have read one state of the input.
+    async fn verify_input(&self, files: &Arc<dyn Files>) -> Result<(), Error> {
+        let (read, success) = (&self.machine.ranges_read, output::success(&self.spec.output));
+        let failed = |error| Error::files(format!("checking {success}"), error);
+        // An earlier coordinator may have finished the job, after which its input may change.
+        if read.may_have_changed() && files.stat(&success).await.map_err(failed)?.is_none() {
+            read.verify(files, &self.splits).await?;
+        }
+        Ok(())
     }
 
     /// Moves the side files of the accepted attempts into the output. Idempotent.

@@ -45,6 +45,8 @@ const MAX_UNCOMMITTED_BYTES: usize = 64 << 10;
 /// A message from a background task to the loop.
 pub(super) enum Message {
     Event(Event, Option<Counters>),
+    /// An attempt of this map has read these ranges. Its `Done` event follows.
+    Read(u32, Vec<proto::RangeRead>),
     Pinged(WorkerNo, PingReply),
     /// Fails the job. The message is not journaled: a successor would get the same error again.
     Abort(Error),
@@ -83,6 +85,7 @@ pub(super) struct JobDriver {
     /// The hosts of the initial workers, for which the splits were located.
     pub(super) hosts: HostList,
     pub(super) discovers: bool,
+    records_reads: bool,
     pub(super) spec: JobSpec,
     /// `spec` as JSON, for RPCs.
     pub(super) encoded: Vec<u8>,
@@ -175,6 +178,7 @@ impl JobDriver {
     ) -> Self {
         let (sender, inbox) = mpsc::channel(INBOX_CAPACITY);
         let base = machine.at();
+        let records_reads = begin.records_reads();
         let initial: Vec<_> = begin.workers.into_iter().map(WorkerAddress).collect();
         let workers = machine.workers().iter().cloned().map(WorkerAddress).collect();
         Self {
@@ -185,6 +189,7 @@ impl JobDriver {
             cluster: cluster.clone(),
             hosts: HostList::of(&initial),
             discovers: begin.discovers,
+            records_reads,
             workers,
             submitter: Submitter::new(&spec.user, &begin.spec, &begin.splits).encode(),
             spec,
@@ -312,6 +317,7 @@ impl JobDriver {
                 journal.append(&Entry::Applied { at: at.0, event, counters, digest })?;
             }
         }
+        self.machine.counted().check()?;
         // The workers may be gone with the servers. The commit then waits for the end of the outage,
         // and that time does not count toward the limit for a job without workers.
         let has_no_worker = self.machine.scheduler.live_workers().next().is_none();
@@ -344,6 +350,13 @@ impl JobDriver {
             Message::Event(Event::Left { worker }, _)
                 if !self.machine.scheduler.is_live(worker) => {}
             Message::Event(event, counters) => events.push((event, counters)),
+            Message::Read(map, ranges) if self.records_reads => {
+                self.machine.ranges_read.add(map, ranges.iter().copied());
+                if let Some(journal) = &mut self.journal {
+                    journal.append(&Entry::Read { map, ranges })?;
+                }
+            }
+            Message::Read(..) => {}
             Message::Abort(error) => return Err(error),
             Message::Registered(workers) => self.add_workers(workers)?,
             Message::Fed { target, taken, complete } => {
@@ -442,7 +455,10 @@ impl JobDriver {
                 Err(error) => Err(error),
             };
             let (event, counters) = match outcome {
-                Ok(Outcome::Done { sizes, counters }) => {
+                Ok(Outcome::Done { sizes, counters, ranges }) => {
+                    if let Task::Map(map) = task {
+                        let _ = sender.send(Message::Read(map, ranges)).await;
+                    }
                     (Event::Done { worker, task, attempt, sizes }, Some(counters))
                 }
                 Ok(Outcome::Failed { reason, lost, record }) => {

@@ -125,13 +125,25 @@ impl Planner<'_> {
         let decodings: Vec<_> =
             stream::iter(probes).buffered(MAX_CONCURRENT_PROBES).try_collect().await?;
         let probed = || probed.iter().copied().zip(decodings.iter().copied());
-        let splittable = probed().filter(|(_, decoding)| decoding.is_splittable(&spec.records));
+        let keeps_tables_whole = spec.keeps_tables_whole();
+        let splittable = probed().filter(|(file, decoding)| {
+            decoding.is_splittable(&spec.records)
+                && !(keeps_tables_whole && csv::is_table(&file.path))
+        });
         let split_options = SplitOptions {
             target,
             record_format: spec.records.clone(),
             together: spec.together,
             splittable: splittable.map(|(file, _)| file.path.as_str()).collect(),
         };
+        if keeps_tables_whole && spec.together {
+            return csv::combine::splits(
+                (self.world, self.files),
+                input,
+                (&options, &split_options),
+            )
+            .await;
+        }
         if !spec.is_csv() {
             return Ok(plan::splits(input, &split_options));
         }

@@ -1,18 +1,16 @@
-//! Warnings about a job that succeeds, but perhaps not in the way that its user expects.
+//! Suggests faster ways to run a job.
 
 use crate::{
     data::{
-        counters::{Counters, JOB, MAX_COUNTERS, name},
-        input::plan::Split,
+        codec::Codec,
+        input::{
+            csv::is_table,
+            plan::{Split, max_last_split},
+        },
     },
     protocol::{
         spec::JobSpec,
-        streaming::{
-            InputClass, Streaming,
-            pipes::{self, Pipes},
-            scripts::shell_text,
-            unchecked_pipes,
-        },
+        streaming::{InputClass, Streaming},
     },
 };
 
@@ -24,37 +22,22 @@ const MANY_FILES: usize = 200;
 /// The warnings about a planned job.
 pub(super) fn before(spec: &JobSpec, splits: &[Split]) -> Vec<String> {
     let Some(program) = spec.streaming() else { return Vec::new() };
-    let warnings =
-        [tables_as_text(program, splits), small_files(program, splits), unwatched_pipe(program)];
-    warnings.into_iter().flatten().collect()
+    [whole_table(spec, splits), small_files(program, splits)].into_iter().flatten().collect()
 }
 
-fn is_table(path: &str) -> bool {
-    let path = path.to_ascii_lowercase();
-    path.rsplit('.').take(2).any(|extension| ["csv", "tsv"].contains(&extension))
-}
-
-fn tables_as_text(program: &Streaming, splits: &[Split]) -> Option<String> {
-    let is_combined = match program.input_class {
-        InputClass::Unspecified => false,
-        InputClass::CombineText => true,
-        InputClass::Csv | InputClass::Other => return None,
-    };
-    let mut pieces = splits.iter().flat_map(|split| split.pieces.iter().enumerate());
-    let (index, piece) = pieces.find(|(index, piece)| {
-        (piece.offset > 0 || (is_combined && *index > 0)) && is_table(&piece.path)
+fn whole_table(spec: &JobSpec, splits: &[Split]) -> Option<String> {
+    let mut pieces =
+        splits.iter().flat_map(|split| &split.pieces).filter(|_| spec.keeps_tables_whole());
+    let large = pieces.find(|piece| {
+        piece.length > max_last_split(spec.split_bytes)
+            && is_table(&piece.path)
+            && Codec::from_path(&piece.path).is_none()
     })?;
-    let path = fs::path::display(&piece.path);
-    Some(match index {
-        0 => format!(
-            "{path} is split as plain text, so only one mapper gets its header, and a quoted line break \
-             can cut a row in two; use -inputformat CsvInputFormat, or TextInputFormat if it has neither"
-        ),
-        _ => format!(
-            "{path} follows another file in its task, so a header would arrive as a row; use \
-             -inputformat CsvInputFormat if the files have headers"
-        ),
-    })
+    Some(format!(
+        "one task reads all of {}, which may have a header; -inputformat CsvInputFormat is faster, and \
+         gives each mapper the header and whole rows",
+        fs::path::display(&large.path)
+    ))
 }
 
 fn small_files(program: &Streaming, splits: &[Split]) -> Option<String> {
@@ -69,43 +52,4 @@ fn small_files(program: &Streaming, splits: &[Split]) -> Option<String> {
              if the mapper needs to know neither the name nor the start of each file"
         )
     })
-}
-
-fn unwatched_pipe(program: &Streaming) -> Option<String> {
-    let mut texts = program.commands().filter_map(shell_text);
-    if program.is_strict_shell {
-        let place = texts.find_map(unchecked_pipes::find)?;
-        return Some(format!("plumeria.shell=strict cannot check a pipe {place}"));
-    }
-    let is_checked =
-        |text: &str| text.contains("pipefail") || pipes::watch(text) != Pipes::Unwatched;
-    (!texts.all(is_checked)).then(|| {
-        "if a program fails inside a pipe of this job's commands, nothing will notice; \
-         -D plumeria.shell=strict makes that an error"
-            .to_owned()
-    })
-}
-
-/// The warnings about a job that has succeeded with these counters.
-#[must_use]
-pub fn warnings_after(spec: &JobSpec, counters: &Counters) -> Vec<String> {
-    let is_strict = spec.streaming().is_some_and(|program| program.is_strict_shell);
-    let failed = counters.get(JOB, name::FAILED_PIPE_STAGES);
-    let remedy = match is_strict {
-        true => "the shell goes on after a pipe that is followed by &&, || or &",
-        false => "-D plumeria.shell=strict fails the job and shows the error",
-    };
-    let failed = (failed > 0).then(|| {
-        format!(
-            "a program inside a pipe failed {failed} time(s), so the output may be incomplete, unless it \
-             was only grep without a match; {remedy}"
-        )
-    });
-    let dropped = (counters.get(JOB, name::DROPPED_UPDATES) > 0).then(|| {
-        format!(
-            "the programs use more than {MAX_COUNTERS} counters, so some were dropped, and others may be \
-             too low; emit such values as records instead"
-        )
-    });
-    failed.into_iter().chain(dropped).collect()
 }

@@ -93,7 +93,7 @@ pub(crate) fn detect(head: &[u8], path: &str, records: &RecordFormat) -> Content
         [0xff, 0xfe, ..] => Content::Utf16(UTF_16LE),
         [0xfe, 0xff, ..] => Content::Utf16(UTF_16BE),
         _ if is_zlib(head) => Content::Compressed(Codec::Deflate),
-        _ if *records == RecordFormat::Lines && is_unmarked_utf16(head) => {
+        _ if !matches!(records, RecordFormat::Delimited(_)) && is_unmarked_utf16(head) => {
             Content::Unsupported("UTF-16 text without a byte order mark")
         }
         _ => hadoop_block_codec(head).map_or(Content::Plain, Content::Compressed),

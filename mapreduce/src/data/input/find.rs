@@ -32,7 +32,7 @@ pub(crate) struct FoundFile {
 /// Options for selecting input files.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct InputOptions<'a> {
-    /// Include names that start with `.` or `_`.
+    /// Include the names that are [hidden](is_hidden).
     pub(crate) hidden: bool,
     /// Descend into subdirectories. Otherwise a subdirectory is an error.
     pub(crate) nested: bool,
@@ -46,27 +46,30 @@ pub(crate) async fn input_files(
     options: InputOptions<'_>,
 ) -> Result<Vec<FoundFile>, Error> {
     let covered = options.mounts.covered_inodes(files).await?;
-    let mut search =
-        Search { files, options, covered, found: Vec::new(), hidden: 0, special: Vec::new() };
-    // The inputs without files, and the number of hidden names in those inputs.
-    let (mut empty, mut hidden) = (Vec::new(), 0);
+    let mut search = Search {
+        files,
+        options,
+        covered,
+        found: Vec::new(),
+        hidden: Vec::new(),
+        special: Vec::new(),
+    };
+    let mut empty = Vec::new();
     for input in inputs {
         let before = search.found.len();
-        search.hidden = 0;
         if !search.add_input(input).await? {
-            warn_of_hidden_names(search.hidden);
+            search.report_hidden_names();
             return Err(Error::NoMatch(input.clone()));
         }
         if search.found.len() == before {
             empty.push(input.clone());
-            hidden += search.hidden;
         }
     }
     if !empty.is_empty() {
         let (count, all, paths) = (empty.len(), inputs.len(), list(&empty));
         tracing::warn!("found 0 files to read in {count} of {all} inputs: {paths}");
-        warn_of_hidden_names(hidden);
     }
+    search.report_hidden_names();
     if !search.special.is_empty() {
         let (count, paths) = (search.special.len(), list(&search.special));
         tracing::warn!("skipped {count} pipe(s), socket(s) or device(s) in the input: {paths}");
@@ -74,13 +77,21 @@ pub(crate) async fn input_files(
     Ok(search.found)
 }
 
-fn warn_of_hidden_names(count: usize) {
-    if count > 0 {
-        tracing::warn!(
-            "skipped {count} name(s) starting with `.` or `_`; to read such files, list them as \
-             inputs or use `mr run --all-files`"
-        );
-    }
+/// Whether `name` is that of a dot file, or one that Hadoop, Spark or a job here keeps beside its output.
+fn is_hidden(name: &[u8]) -> bool {
+    const BOOKKEEPING: [&[u8]; 7] = [
+        b"_SUCCESS",
+        b"_temporary",
+        b"_journal",
+        b"_partition.lst",
+        b"_metadata",
+        b"_common_metadata",
+        b"_spark_metadata",
+    ];
+    let is_job_id = |id: &[u8]| id.len() == 16 && id.iter().all(u8::is_ascii_hexdigit);
+    name.starts_with(b".")
+        || BOOKKEEPING.contains(&name)
+        || name.strip_prefix(b"_job-").is_some_and(is_job_id)
 }
 
 /// Formats the first few of `paths`.
@@ -96,13 +107,23 @@ struct Search<'a> {
     /// The inodes on which the submitter has mounted something else.
     covered: BTreeSet<InodeNo>,
     found: Vec<FoundFile>,
-    /// Number of hidden names skipped in the current input.
-    hidden: usize,
+    /// The hidden names that were skipped.
+    hidden: Vec<String>,
     /// The paths of the skipped entries that are neither files nor directories.
     special: Vec<String>,
 }
 
 impl Search<'_> {
+    fn report_hidden_names(&self) {
+        if !self.hidden.is_empty() {
+            let (count, names) = (self.hidden.len(), list(&self.hidden));
+            tracing::warn!(
+                "skipped {count} hidden name(s): {names}; to read such files, list them as inputs or \
+                 use `mr run --all-files`"
+            );
+        }
+    }
+
     /// Adds the files of one input. Returns false if the input is a pattern that matches nothing.
     async fn add_input(&mut self, input: &str) -> Result<bool, Error> {
         let (base, pattern) = self.split_at_pattern(input).await?;
@@ -228,9 +249,8 @@ impl Search<'_> {
 
     /// Removes and counts the hidden entries, and sorts the others by name.
     fn select(&mut self, mut entries: Vec<DirEntry>) -> Vec<DirEntry> {
-        let before = entries.len();
-        entries.retain(|entry| self.options.hidden || !matches!(entry.name[..], [b'.' | b'_', ..]));
-        self.hidden += before - entries.len();
+        let hidden = entries.extract_if(.., |entry| !self.options.hidden && is_hidden(&entry.name));
+        self.hidden.extend(hidden.map(|entry| escape(&entry.name).into_owned()));
         entries.sort_by(|a, b| a.name.cmp(&b.name));
         entries
     }

@@ -21,6 +21,8 @@ pub(crate) struct ReadOptions {
     pub(crate) line_ranges: bool,
     /// Lines keep their ends. A piece is a whole file, or whole records of a plain one.
     pub(crate) is_csv: bool,
+    /// The number of records before the rows of a table, if the user has given it.
+    pub(crate) header_records: Option<u64>,
     pub(crate) max_record_bytes: usize,
 }
 

@@ -53,6 +53,13 @@ pub(crate) struct SplitOptions<'a> {
     pub(crate) splittable: BTreeSet<&'a str>,
 }
 
+impl SplitOptions<'_> {
+    /// Whether `file` may share a task.
+    pub(crate) const fn is_small(&self, file: &InputFile) -> bool {
+        self.together && file.size() <= self.target / 2
+    }
+}
+
 /// Chooses a split size that gives every worker a task if there is enough input. For large inputs
 /// the size may reach twice `wanted`, because fewer, larger sorts cost less.
 pub(crate) fn choose_split_size(files: &[InputFile], workers: usize, wanted: u64) -> u64 {
@@ -64,7 +71,10 @@ pub(crate) fn choose_split_size(files: &[InputFile], workers: usize, wanted: u64
 }
 
 /// Divides and combines files into splits.
-pub(crate) fn splits(files: &[InputFile], options: &SplitOptions<'_>) -> Vec<Split> {
+pub(crate) fn splits<'a>(
+    files: impl IntoIterator<Item = &'a InputFile>,
+    options: &SplitOptions<'_>,
+) -> Vec<Split> {
     let target = options.target.max(1);
     let mut splits = Vec::new();
     let mut group = Split::default();
@@ -73,8 +83,8 @@ pub(crate) fn splits(files: &[InputFile], options: &SplitOptions<'_>) -> Vec<Spl
     let needs_map = |file: &&InputFile| {
         file.size() > 0 || !options.together || options.record_format == RecordFormat::Whole
     };
-    for file in files.iter().filter(needs_map) {
-        if !options.together || file.size() > target / 2 {
+    for file in files.into_iter().filter(needs_map) {
+        if !options.is_small(file) {
             let whole = !options.splittable.contains(file.path.as_str());
             split_file(
                 file,

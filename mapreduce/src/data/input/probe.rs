@@ -80,5 +80,5 @@ async fn read_start(
     file: &InputFile,
     length: u64,
 ) -> Result<Vec<Bytes>, Error> {
-    read_exact(files, &file.whole(), 0, length.min(file.size())).await
+    Ok(read_exact(files, &file.whole(), 0, length.min(file.size())).await?.parts)
 }

@@ -11,18 +11,24 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use world::World;
 
 use super::{
     bzip2::Blocks,
+    checksums::Recorder,
     decode::{self, Decoded},
     detect::{Content, HEAD_BYTES},
     options::{ReadOptions, is_whole_file},
     record::{RecordFormat, RecordParser, TailScanner},
-    version::{read_checked, read_exact, total_length},
+    version::{Read, read_checked, read_exact, total_length},
 };
-use crate::{data::files::Files, error::Error, proto::Piece};
+use crate::{
+    data::files::Files,
+    error::Error,
+    proto::{Piece, RangeRead},
+};
 
 /// Size of one read.
 const READ_BYTES: u64 = 1 << 20;
@@ -59,6 +65,7 @@ pub(crate) struct Reader {
     pub(crate) to: mpsc::Sender<Result<ReadEvent, Error>>,
     /// Bytes of the split read so far, for progress reports.
     pub(crate) read: Arc<AtomicU64>,
+    pub(crate) recorder: Option<Mutex<Recorder>>,
 }
 
 /// The consumer dropped the queue, so reading can stop.
@@ -92,11 +99,18 @@ struct Chunk {
 }
 
 impl Reader {
-    /// Reads all pieces. Errors are delivered through the queue.
-    pub(crate) async fn run(self) {
+    /// Reads all pieces, and returns what the recorder has seen. Errors are delivered through the queue.
+    pub(crate) async fn run(self) -> Vec<RangeRead> {
         if let Err(Stop::Failed(error)) = self.read_all().await {
             let _ = self.to.send(Err(error)).await;
         }
+        self.recorder.unwrap_or_default().into_inner().into_ranges()
+    }
+
+    /// The bytes of a read at `offset` for the piece `at`.
+    fn record(&self, at: usize, offset: u64, read: Read) -> Vec<Bytes> {
+        self.recorder.iter().for_each(|recorder| recorder.lock().add(at, offset, &read));
+        read.parts
     }
 
     async fn read_all(&self) -> Result<(), Stop> {
@@ -105,7 +119,7 @@ impl Reader {
             if self.options.is_bzip2_range(piece) {
                 self.read_chunks(std::mem::take(&mut chunks)).await?;
                 self.read_bzip2(at, piece).await?;
-            } else if self.options.line_ranges && !self.is_plain(piece).await? {
+            } else if self.options.line_ranges && !self.is_plain(at).await? {
                 self.read_chunks(std::mem::take(&mut chunks)).await?;
                 self.read_decoded_range(at, piece).await?;
             } else {
@@ -122,15 +136,15 @@ impl Reader {
     /// Reads the header of a CSV file as if it were a piece before `piece`.
     async fn read_header(&self, at: usize, piece: &Piece) -> Result<(), Stop> {
         let header = Piece { offset: 0, length: piece.header_length, last: false, ..piece.clone() };
-        let parts = read_exact(&self.files, piece, 0, header.length).await?;
+        let parts = self.record(at, 0, read_exact(&self.files, piece, 0, header.length).await?);
         self.send(ReadEvent::Open(at, Box::new(self.options.parser(&header)))).await?;
         self.send(ReadEvent::Bytes(parts)).await?;
         Ok(self.send(ReadEvent::Close).await?)
     }
 
-    async fn is_plain(&self, piece: &Piece) -> Result<bool, Error> {
-        let head = self.read(piece, 0, HEAD_BYTES as u64).await?;
-        Ok(self.options.detect(&head, &piece.path) == Content::Plain)
+    async fn is_plain(&self, at: usize) -> Result<bool, Error> {
+        let head = self.read(at, 0, HEAD_BYTES as u64).await?;
+        Ok(self.options.detect(&head, &self.pieces[at].path) == Content::Plain)
     }
 
     fn chunks(&self, at: usize, piece: &Piece) -> impl Iterator<Item = Chunk> + use<> {
@@ -157,7 +171,9 @@ impl Reader {
     async fn read_chunks(&self, chunks: Vec<Chunk>) -> Result<(), Stop> {
         let reads =
             stream::iter(chunks).map(|chunk| async move { (chunk, self.read_chunk(chunk).await) });
-        let mut reads = reads.buffered(MAX_CONCURRENT_READS);
+        let mut reads = reads.buffered(MAX_CONCURRENT_READS).map(|(chunk, read)| {
+            (chunk, read.map(|read| self.record(chunk.piece, chunk.offset, read)))
+        });
         while let Some((chunk, first)) = reads.next().await {
             let (piece, first) = (&self.pieces[chunk.piece], first?);
             let is_plain = piece.offset > 0
@@ -173,7 +189,7 @@ impl Reader {
                     self.send(ReadEvent::Bytes(parts?)).await?;
                 }
                 if !piece.last && !self.options.is_exact(piece) {
-                    self.read_tail(piece).await?;
+                    self.read_tail(chunk.piece, piece).await?;
                 }
             } else if is_whole_file(piece) {
                 self.decode(piece, data, EVERYTHING).await?;
@@ -187,12 +203,12 @@ impl Reader {
         Ok(())
     }
 
-    async fn read_chunk(&self, chunk: Chunk) -> Result<Vec<Bytes>, Error> {
+    async fn read_chunk(&self, chunk: Chunk) -> Result<Read, Error> {
         read_exact(&self.files, &self.pieces[chunk.piece], chunk.offset, chunk.length).await
     }
 
     /// Reads past the end of a piece until its last record is complete.
-    async fn read_tail(&self, piece: &Piece) -> Result<(), Stop> {
+    async fn read_tail(&self, at: usize, piece: &Piece) -> Result<(), Stop> {
         let mut tail = TailScanner::new(&self.options.record_format);
         if matches!(self.options.record_format, RecordFormat::Fixed(_)) {
             return Ok(());
@@ -201,7 +217,7 @@ impl Reader {
         let mut length = 4096;
         loop {
             let mut got = 0;
-            for part in self.read(piece, offset, length).await? {
+            for part in self.read(at, offset, length).await? {
                 got += part.len() as u64;
                 let enough = tail.is_enough(&part);
                 self.send(ReadEvent::Bytes(vec![part])).await?;
@@ -217,14 +233,18 @@ impl Reader {
         }
     }
 
-    async fn read(&self, piece: &Piece, offset: u64, length: u64) -> Result<Vec<Bytes>, Error> {
-        read_checked(&self.files, piece, offset, length).await
+    async fn read(&self, at: usize, offset: u64, length: u64) -> Result<Vec<Bytes>, Error> {
+        Ok(self.record(
+            at,
+            offset,
+            read_checked(&self.files, &self.pieces[at], offset, length).await?,
+        ))
     }
 
     /// Reads a piece that is a range of a decoded file. Decoding starts at the start of the file.
     async fn read_decoded_range(&self, at: usize, piece: &Piece) -> Result<(), Stop> {
         let data = stream::try_unfold(0, |offset| async move {
-            let parts = self.read(piece, offset, READ_BYTES).await?;
+            let parts = self.read(at, offset, READ_BYTES).await?;
             let got = total_length(&parts);
             Ok((got > 0).then_some((parts, offset + got)))
         });
@@ -280,7 +300,7 @@ impl Reader {
         let (mut blocks, mut offset) = (Blocks::new(piece.offset), piece.offset);
         let (mut is_first, mut overrun) = (true, None);
         loop {
-            let parts = self.read(piece, offset, READ_BYTES).await?;
+            let parts = self.read(at, offset, READ_BYTES).await?;
             if parts.iter().all(Bytes::is_empty) {
                 blocks.finish().map_err(|error| corrupt_bzip2(piece, &error))?;
                 return Ok(self.send(ReadEvent::Close).await?);

@@ -26,6 +26,8 @@ pub enum RecordFormat {
     Fixed(u64),
     /// The whole file.
     Whole,
+    /// The whole file, decoded as text.
+    WholeText,
 }
 
 impl RecordFormat {
@@ -37,13 +39,13 @@ impl RecordFormat {
             Self::Delimited(delimiter) => {
                 !(1..delimiter.len()).any(|border| delimiter.ends_with(&delimiter[..border]))
             }
-            Self::Whole => false,
+            Self::Whole | Self::WholeText => false,
         }
     }
 
     /// Whether the records are text. The other formats may hold any bytes.
     pub(crate) fn is_text(&self) -> bool {
-        matches!(self, Self::Lines | Self::Delimited(_))
+        matches!(self, Self::Lines | Self::Delimited(_) | Self::WholeText)
     }
 
     /// Rounds `offset` down to a valid split boundary.
@@ -163,7 +165,7 @@ impl RecordParser {
             RecordFormat::Lines => self.lines(bytes, emit)?,
             RecordFormat::Delimited(_) => self.delimited(bytes, emit)?,
             RecordFormat::Fixed(length) => self.fixed(bytes, length as usize, emit)?,
-            RecordFormat::Whole => self.carry_over(bytes)?,
+            RecordFormat::Whole | RecordFormat::WholeText => self.carry_over(bytes)?,
         }
         Ok(!self.done)
     }
@@ -358,7 +360,7 @@ impl TailScanner {
     pub(crate) fn is_enough(&mut self, bytes: &[u8]) -> bool {
         match &self.record_format {
             RecordFormat::Fixed(_) => true,
-            RecordFormat::Whole => false,
+            RecordFormat::Whole | RecordFormat::WholeText => false,
             RecordFormat::Lines => {
                 if self.after_cr && !bytes.is_empty() {
                     return true;

@@ -28,6 +28,7 @@ pub(crate) async fn scan(
         pieces: vec![piece.clone()],
         to,
         read: Arc::default(),
+        recorder: None,
     };
     let parsing = async move {
         let (mut parser, mut length) = (options.parser(piece), 0);

@@ -1,7 +1,8 @@
 //! Records the version of an input file, and checks each read against it.
 //!
 //! A job does not hold its input open. So a file can change, and another file can get its inode
-//! number. An append or a change of attributes leaves the version valid.
+//! number. An append or a change of attributes leaves the version valid. So may an overwrite, which the
+//! [checksums](super::checksums) of the maps then show.
 
 use std::sync::Arc;
 
@@ -120,7 +121,7 @@ impl InputFile {
         let last = offset + length == self.size();
         let path = self.path.clone();
         let version = Some(self.version);
-        Piece { ino: self.ino.0, offset, length, last, path, version, header_length: 0 }
+        Piece { ino: self.ino.0, offset, length, last, path, version, ..Piece::default() }
     }
 
     pub(crate) fn whole(&self) -> Piece {
@@ -128,23 +129,40 @@ impl InputFile {
     }
 }
 
-/// Reads up to `length` bytes from the file of `piece`. Fails if the file has changed.
+/// The result of a read.
+pub(crate) struct Read {
+    pub(crate) parts: Vec<Bytes>,
+    /// See [`may_have_changed`].
+    pub(super) may_have_changed: bool,
+}
+
+/// Reads up to `length` bytes from the file of `piece`. Fails if the file is known to have changed.
 pub(crate) async fn read_checked(
     files: &Arc<dyn Files>,
     piece: &Piece,
     offset: u64,
     length: u64,
-) -> Result<Vec<Bytes>, Error> {
+) -> Result<Read, Error> {
     if length == 0 {
-        return Ok(Vec::new());
+        return Ok(Read { parts: Vec::new(), may_have_changed: false });
     }
-    let ino = InodeNo(piece.ino);
-    let parts = files.read(ino, offset, length).await;
+    let parts = files.read(InodeNo(piece.ino), offset, length).await;
     // The check comes last, so that it covers a change during the read, and explains a failed read.
-    if let Some(version) = &piece.version {
-        check(files, ino, version).await.map_err(|failure| failure.into_error(&piece.path))?;
-    }
-    parts.map_err(|error| Error::files(format!("reading {} at byte {offset}", piece.path), error))
+    let may_have_changed = may_have_changed(files, piece).await?;
+    let failed = |error| Error::files(format!("reading {} at byte {offset}", piece.path), error);
+    Ok(Read { parts: parts.map_err(failed)?, may_have_changed })
+}
+
+/// Whether the file of `piece` lacks the planned change time. Fails if its samples show a change.
+pub(super) async fn may_have_changed(files: &Arc<dyn Files>, piece: &Piece) -> Result<bool, Error> {
+    let Some(version) = &piece.version else { return Ok(false) };
+    check(files, InodeNo(piece.ino), version)
+        .await
+        .map_err(|failure| failure.into_error(&piece.path))
+}
+
+pub(super) fn rewritten(piece: &Piece) -> Error {
+    Failure::Rewritten.into_error(&piece.path)
 }
 
 /// As [`read_checked`], for a range within the planned size of the file.
@@ -153,19 +171,23 @@ pub(crate) async fn read_exact(
     piece: &Piece,
     offset: u64,
     length: u64,
-) -> Result<Vec<Bytes>, Error> {
-    let parts = read_checked(files, piece, offset, length).await?;
-    if total_length(&parts) < length {
+) -> Result<Read, Error> {
+    let read = read_checked(files, piece, offset, length).await?;
+    if total_length(&read.parts) < length {
         return Err(Failure::Truncated.into_error(&piece.path));
     }
-    Ok(parts)
+    Ok(read)
 }
 
 pub(super) fn total_length(parts: &[Bytes]) -> u64 {
     parts.iter().map(|part| part.len() as u64).sum()
 }
 
-async fn check(files: &Arc<dyn Files>, ino: InodeNo, version: &FileVersion) -> Result<(), Failure> {
+async fn check(
+    files: &Arc<dyn Files>,
+    ino: InodeNo,
+    version: &FileVersion,
+) -> Result<bool, Failure> {
     let now = check_inode(files, ino, version).await?;
     let is_untouched = now.is_some_and(|now| version.inode == Some(inode_version(&now)));
     if !is_untouched
@@ -174,7 +196,7 @@ async fn check(files: &Arc<dyn Files>, ino: InodeNo, version: &FileVersion) -> R
     {
         return Err(Failure::Rewritten);
     }
-    Ok(())
+    Ok(!is_untouched)
 }
 
 /// Returns the current attributes if they fit `version`, or `None` if `files` is no volume.

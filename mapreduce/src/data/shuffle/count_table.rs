@@ -125,6 +125,12 @@ pub(crate) struct CountTable {
     used: usize,
     /// The arena of long keys.
     keys: Vec<u8>,
+    has_overflowed: bool,
+}
+
+/// The error for a sum that has no 64 bits.
+pub(crate) fn overflow() -> Error {
+    Error::Spec(format!("the sum of a key's values exceeds {}", u64::MAX))
 }
 
 /// One key with its sum.
@@ -144,6 +150,7 @@ impl Default for CountTable {
             slots: vec![EMPTY_LONG; 1 << 10],
             used: 0,
             keys: Vec::new(),
+            has_overflowed: false,
         }
     }
 }
@@ -178,7 +185,8 @@ impl CountTable {
             // The table may have grown since the slot was read.
             match self.short.get_mut(at) {
                 Some(slot) if found == key && slot.packed() == key => {
-                    slot.count = slot.count.saturating_add(amount);
+                    self.has_overflowed |= slot.count.checked_add(amount).is_none();
+                    slot.count = slot.count.wrapping_add(amount);
                 }
                 _ => self.add_short(key, amount),
             }
@@ -201,7 +209,8 @@ impl CountTable {
         loop {
             let slot = &mut self.short[at];
             if slot.packed() == key {
-                slot.count = slot.count.saturating_add(amount);
+                self.has_overflowed |= slot.count.checked_add(amount).is_none();
+                slot.count = slot.count.wrapping_add(amount);
                 return;
             }
             if slot.is_free() {
@@ -242,7 +251,8 @@ impl CountTable {
             if slot.hash == hash && slot.length as usize == key.len() {
                 let from = slot.at as usize;
                 if &self.keys[from..from + key.len()] == key {
-                    slot.count = slot.count.saturating_add(amount);
+                    self.has_overflowed |= slot.count.checked_add(amount).is_none();
+                    slot.count = slot.count.wrapping_add(amount);
                     return;
                 }
             }
@@ -296,6 +306,9 @@ impl CountTable {
         of: impl Fn(&[u8], u64) -> Result<u32, Error>,
     ) -> Result<Vec<Vec<Counted<'_>>>, Error> {
         self.flush_pending();
+        if self.has_overflowed {
+            return Err(overflow());
+        }
         let mut parts = vec![Vec::new(); partitions as usize];
         for slot in self.slots.iter().filter(|slot| slot.at != FREE) {
             let from = slot.at as usize;

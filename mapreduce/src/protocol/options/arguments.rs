@@ -30,11 +30,11 @@ usage: plumeria mr streaming [generic options] -input PATH... -output DIR -mappe
   -mapdebug CMD         runs after a failed map with four file arguments: stdout (empty), stderr,
                         syslog (empty) and job properties; its output is added to the error
   -reducedebug CMD      like -mapdebug, for reduces
-  -verbose              print more details
+  -verbose              also print the counters
 generic options
   -D NAME=VALUE         set a property; see docs/guide/hadoop-streaming.md
-  -D plumeria.shell=strict
-                        run the commands with bash, and fail if a program in a pipe fails
+  -D plumeria.shell=true
+                        use a shell even for commands without | ; > or another operator
   -files A,B#NAME       like -file, for a comma-separated list of paths, file: and hdfs: URIs
   -archives A,B#NAME    ship tar, zip or jar archives and unpack them into directories
 Plumeria options

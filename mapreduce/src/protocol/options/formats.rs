@@ -2,14 +2,11 @@
 
 use std::num::NonZeroU64;
 
-use super::{IGNORE_KEY, RawOptions, usage};
+use super::{RawOptions, usage};
 use crate::{
     data::{codec::Codec, input::limit::MAX_RECORD_PROPERTY},
     error::Error,
-    protocol::{
-        spec::{JobSpec, Program},
-        streaming::InputClass,
-    },
+    protocol::{spec::JobSpec, streaming::InputClass},
 };
 
 impl RawOptions {
@@ -20,6 +17,15 @@ impl RawOptions {
             Some("CsvInputFormat" | "CSVInputFormat") => InputClass::Csv,
             Some(_) => InputClass::Other,
         }
+    }
+
+    /// Whether the mapper reads each line's offset by default. Hadoop omits it only for
+    /// `TextInputFormat`. The short name of `CombineTextInputFormat` is not Hadoop's.
+    pub(super) fn passes_offset(&self) -> bool {
+        let class = self.input_format.as_deref().unwrap_or_default();
+        let is_of_hadoop = class.trim().starts_with("org.apache.hadoop.");
+        class_name(class) == "NLineInputFormat"
+            || is_of_hadoop && self.input_class() == InputClass::CombineText
     }
 
     /// Adds the settings for input and output formats to `spec`.
@@ -35,17 +41,13 @@ impl RawOptions {
         }
         let name = "mapreduce.input.lineinputformat.linespermap";
         let lines = self.number(name)?.unwrap_or(NonZeroU64::MIN);
-        // Hadoop omits the key by default only for `TextInputFormat`.
-        if let Program::Streaming(programs) = &mut spec.program {
-            programs.with_offset = !self.flag(IGNORE_KEY, false);
-        }
         Ok(spec.with_lines_per_map(lines))
     }
 
     fn output_codec(&self) -> Result<Option<Codec>, Error> {
         let class = self.get("mapreduce.output.fileoutputformat.compress.codec");
         let name = "mapreduce.output.fileoutputformat.compress";
-        if !self.flag(name, false) {
+        if !self.flag(name, false)? {
             return Ok(None);
         }
         Ok(Some(match class.map(class_name) {

@@ -9,7 +9,8 @@ use crate::{
         AGGREGATE, CommandLine, Streaming, TRUNCATE_LIMIT,
         encoding::{Encoding, Encodings},
         lines::Format,
-        scripts::{file_name, is_script},
+        scripts::{file_name, is_script, shell_text_position},
+        shell,
     },
 };
 
@@ -17,8 +18,12 @@ use crate::{
 const SHELL: &str = "plumeria.shell";
 
 impl RawOptions {
-    fn is_strict_shell(&self) -> bool {
-        self.get(SHELL).is_some_and(|value| value.trim().eq_ignore_ascii_case("strict"))
+    /// The shell that the property selects for all commands.
+    fn shell(&self) -> Result<Option<&'static str>, Error> {
+        if self.get(SHELL).is_some_and(|value| value.trim().eq_ignore_ascii_case("strict")) {
+            return Ok(Some("bash"));
+        }
+        Ok(self.flag(SHELL, false)?.then_some("sh"))
     }
 
     pub(super) fn programs(&self, key_value: Option<Format>) -> Result<Streaming, Error> {
@@ -31,7 +36,7 @@ impl RawOptions {
         let encodings = self.encodings(mapper.as_ref(), reducer.as_ref())?;
         // The key of a record is its offset, unless the line has one.
         let has_key = key_value.is_some();
-        let ignores_key = self.flag(IGNORE_KEY, !has_key);
+        let ignores_key = self.flag(IGNORE_KEY, !has_key && !self.passes_offset())?;
         let reads_text = mapper.is_some() && encodings.map_input == Encoding::Text;
         Ok(Streaming {
             encodings,
@@ -49,8 +54,8 @@ impl RawOptions {
             with_offset: !has_key && !ignores_key,
             omits_key: has_key && ignores_key && reads_text,
             input_class: self.input_class(),
-            is_strict_shell: self.is_strict_shell(),
-            exit_counts: self.flag("stream.non.zero.exit.is.failure", true),
+            keeps_lines: true,
+            exit_counts: self.flag("stream.non.zero.exit.is.failure", true)?,
             timeout: Duration::from_millis(timeout.unwrap_or(600_000)),
             memory: (self.memory("map")?, self.memory("reduce")?),
             map_debug: self.debug(self.map_debug.as_deref(), "map")?,
@@ -81,20 +86,16 @@ impl RawOptions {
                  such as cut, awk or `java -cp JAR MAIN_CLASS`"
             )));
         }
-        if self.is_strict_shell() || self.flag(SHELL, false) {
-            let shell = if self.is_strict_shell() { "bash" } else { "sh" };
-            return Ok(Some(vec![shell.to_owned(), "-c".to_owned(), text.to_owned()]));
-        }
-        let words =
-            words::split(text).ok_or_else(|| usage(format_args!("unclosed quote in {text:?}")))?;
-        if words.is_empty() {
+        let words = match self.shell()?.or_else(|| words::has_operator(text).then_some("bash")) {
+            Some(shell) => vec![shell.to_owned(), "-c".to_owned(), text.to_owned()],
+            None => words::split(text)
+                .ok_or_else(|| usage(format_args!("unclosed quote in {text:?}")))?,
+        };
+        if text.trim().is_empty() {
             return Err(usage("a command is empty"));
         }
-        if words.iter().any(|word| word == "|") {
-            return Err(usage(format_args!(
-                "the pipe in {text:?} needs a shell; set -D {SHELL}=strict or use a script"
-            )));
-        }
+        check_pipes(&words)
+            .map_err(|reason| Error::Spec(format!("cannot run the command {text:?}: {reason}")))?;
         Ok(Some(words))
     }
 
@@ -167,6 +168,21 @@ impl RawOptions {
             ))
         })
     }
+}
+
+/// Fails if a stage of `command` could fail unnoticed.
+fn check_pipes(command: &CommandLine) -> Result<(), &'static str> {
+    let is_unchecked = match shell_text_position(command) {
+        Some(at) => shell::add_checks(&command[at])?.passes_on_a_pipe,
+        None => shell::passes_on_a_pipe(&Vec::from_iter(command.iter().map(String::as_str))),
+    };
+    if is_unchecked {
+        return Err(
+            "a pipe in a nested shell or in eval could fail unnoticed; run that pipe with \
+                    `bash -o pipefail -c`",
+        );
+    }
+    Ok(())
 }
 
 /// Whether a command looks like `org.example.MyMapper`.

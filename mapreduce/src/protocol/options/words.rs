@@ -21,6 +21,21 @@ pub(crate) fn split(command: &str) -> Option<Vec<String>> {
     quote.is_none().then_some(words)
 }
 
+/// Whether `command` has an operator of the shell outside quotes, and not after a backslash.
+pub(crate) fn has_operator(command: &str) -> bool {
+    let (mut quote, mut previous) = (None, ' ');
+    command.trim().chars().any(|character| {
+        let is_escaped = std::mem::replace(&mut previous, character) == '\\';
+        match character {
+            end if quote == Some(end) => quote = None,
+            '\'' | '"' if quote.is_none() => quote = Some(character),
+            _ => {}
+        }
+        // Only a shell joins a line that ends with a backslash to the next.
+        quote.is_none() && (character == '\n' || !is_escaped && "|&;<>()`".contains(character))
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::split;

@@ -10,6 +10,7 @@ use crate::{
     data::{
         codec::Codec,
         input::{
+            csv::HEADER_RECORDS,
             limit::{DEFAULT_MAX_RECORD_BYTES, HIGHEST_MAX_RECORD_BYTES, MAX_RECORD_PROPERTY},
             options::ReadOptions,
             record::RecordFormat,
@@ -81,12 +82,26 @@ impl JobSpec {
         self.streaming().is_some_and(|program| program.input_class == InputClass::Csv)
     }
 
+    pub(crate) fn header_records(&self) -> Option<u64> {
+        self.properties.get(HEADER_RECORDS)?.parse().ok()
+    }
+
+    /// Whether tables may have a header that only a whole file gives to the mapper.
+    pub(crate) fn keeps_tables_whole(&self) -> bool {
+        self.streaming().is_some_and(|program| match program.input_class {
+            InputClass::Unspecified => true,
+            InputClass::CombineText => self.header_records() != Some(0),
+            InputClass::Csv | InputClass::Other => false,
+        })
+    }
+
     pub(crate) fn read_options(&self) -> ReadOptions {
         ReadOptions {
             record_format: self.records.clone(),
             raw: self.properties.get(RAW_INPUT).is_some_and(|value| value == "true"),
             line_ranges: self.lines_per_map().is_some(),
             is_csv: self.is_csv(),
+            header_records: self.header_records(),
             max_record_bytes: self.max_record_bytes(),
         }
     }
@@ -118,6 +133,7 @@ impl JobSpec {
         let codecs = format!("one of {}", names.join(", "));
         check(OUTPUT_CODEC, &|name| Codec::from_name(name).is_some(), &codecs)?;
         check(RAW_INPUT, &|value| value.parse::<bool>().is_ok(), "true or false")?;
+        check(HEADER_RECORDS, &|_| self.header_records().is_some(), "a number of records")?;
         let is_limit = |value: &str| {
             value.parse().is_ok_and(|bytes: usize| (1..=HIGHEST_MAX_RECORD_BYTES).contains(&bytes))
         };

@@ -25,7 +25,8 @@ use crate::{
 /// The running aggregate of one key.
 #[derive(Debug)]
 enum Aggregator {
-    Sum(i64),
+    /// No number of 64-bit values that a job can read overflows this.
+    Sum(i128),
     Float(f64),
     Max(i64),
     Min(i64),
@@ -33,7 +34,7 @@ enum Aggregator {
     First(Option<Vec<u8>>),
     Unique(BTreeSet<Vec<u8>>),
     /// Occurrences of each value.
-    Histogram(BTreeMap<Vec<u8>, i64>),
+    Histogram(BTreeMap<Vec<u8>, i128>),
 }
 
 impl Aggregator {
@@ -55,8 +56,7 @@ impl Aggregator {
     /// Adds a value. Returns `None` if a number is required and cannot be parsed.
     fn add(&mut self, value: &[u8]) -> Option<()> {
         match self {
-            // Wraps on overflow, like Java.
-            Self::Sum(sum) => *sum = sum.wrapping_add(number(value)?),
+            Self::Sum(sum) => *sum += i128::from(number::<i64>(value)?),
             Self::Float(sum) => *sum += number::<f64>(value)?,
             Self::Max(max) => *max = number::<i64>(value)?.max(*max),
             Self::Min(min) => *min = number::<i64>(value)?.min(*min),
@@ -69,8 +69,9 @@ impl Aggregator {
             Self::Histogram(counts) => {
                 // A value may end with a tab and its number of occurrences.
                 let tab = memchr::memrchr(b'\t', value);
-                let times = tab.map_or(Some(1), |tab| number(&value[tab + 1..]))?;
-                *counts.entry(value[..tab.unwrap_or(value.len())].to_vec()).or_default() += times;
+                let times = tab.map_or(Some(1), |tab| number::<i64>(&value[tab + 1..]))?;
+                *counts.entry(value[..tab.unwrap_or(value.len())].to_vec()).or_default() +=
+                    i128::from(times);
             }
         }
         Some(())
@@ -78,7 +79,8 @@ impl Aggregator {
 
     fn result(self) -> Vec<u8> {
         match self {
-            Self::Sum(number) | Self::Max(number) | Self::Min(number) => number.to_string().into(),
+            Self::Sum(sum) => sum.to_string().into(),
+            Self::Max(number) | Self::Min(number) => number.to_string().into(),
             Self::Float(number) => java::double(number).into(),
             Self::Last(text) => text,
             Self::First(text) => text.unwrap_or_default(),
@@ -94,11 +96,11 @@ fn number<T: std::str::FromStr>(text: &[u8]) -> Option<T> {
 
 /// The number of distinct values, followed by the minimum, median, maximum, mean and standard
 /// deviation of their occurrence counts.
-fn histogram(mut counts: Vec<i64>) -> String {
+fn histogram(mut counts: Vec<i128>) -> String {
     counts.sort_unstable();
     let (Some(min), Some(max)) = (counts.first(), counts.last()) else { return "0".to_owned() };
     let values = counts.len() as f64;
-    let average = counts.iter().sum::<i64>() as f64 / values;
+    let average = counts.iter().sum::<i128>() as f64 / values;
     let squares: f64 = counts.iter().map(|count| (*count as f64 - average).powi(2)).sum();
     let [average, deviation] = [average, (squares / values).sqrt()].map(java::double);
     let median = counts[counts.len() / 2];
@@ -139,7 +141,7 @@ impl Aggregate<'_> {
             self.key = key.to_vec();
         }
         let added = self.aggregator.as_mut().and_then(|aggregator| aggregator.add(value));
-        added.ok_or_else(|| invalid("value is not a number"))
+        added.ok_or_else(|| invalid("value is not a number of at most 64 bits"))
     }
 
     /// Emits the result for the current key.
@@ -162,7 +164,7 @@ pub(crate) async fn run(
 ) -> Result<(), Error> {
     let format =
         Format { separator: program.reduce_input.clone(), fields: program.map_output.fields };
-    let mut parser = OutputParser::new(Encoding::Text, &format, None);
+    let mut parser = OutputParser::new(Encoding::Text, (&format, None), None);
     let (monitor, order) = (ctx.monitor.as_ref(), ctx.route().order);
     let (key, aggregator, lines) = Default::default();
     let mut aggregate = Aggregate { monitor, order, skip, number: 0, key, aggregator, lines };
@@ -206,6 +208,8 @@ mod tests {
             assert_eq!(aggregator(kind, &["10", "-5", "9", "10"]), result, "{kind}");
         }
         assert_eq!(aggregator("ValueHistogram", &["a\t3", "a\t1", "b"]), "2\t1\t4\t4\t2.5\t1.5");
+        let sum = aggregator("LongValueSum", &["9000000000000000000"; 3]);
+        assert_eq!(sum, "27000000000000000000");
         assert!(Aggregator::of("Sum").is_none());
         assert!(Aggregator::Sum(0).add(b"1.5").is_none());
     }

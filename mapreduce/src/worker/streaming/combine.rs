@@ -44,10 +44,15 @@ impl ExternalCombiner for ProcessCombiner {
         };
         let separator = &self.program.reduce_input;
         let Encodings { map_output, reduce_input, .. } = self.program.encodings;
+        let kept = self.program.kept_map_separator();
         let feeding = async {
             let mut lines = Vec::new();
             loop {
-                let record = (source.key(), source.value());
+                let value = source.value();
+                let record = (
+                    source.key(),
+                    value.strip_prefix(kept.unwrap_or_default().as_bytes()).unwrap_or(value),
+                );
                 reduce_input.put_record(map_output, record, separator, &mut lines);
                 let more = source.advance()?;
                 if !more || lines.len() >= CHUNK_BYTES {
@@ -64,7 +69,7 @@ impl ExternalCombiner for ProcessCombiner {
             // Dropping the receiver after an error closes the program's output.
             let mut stdout_rx = stdout_rx;
             let limit = Some(self.limit.clone());
-            let mut parser = OutputParser::new(map_output, &self.program.map_output, limit);
+            let mut parser = OutputParser::new(map_output, (&self.program.map_output, kept), limit);
             while let Some(bytes) = stdout_rx.recv().await {
                 parser.feed(&bytes, emit)?;
             }

@@ -15,9 +15,7 @@ use crate::{
     proto::Piece,
     protocol::{
         streaming::{
-            CommandLine, InputClass, Streaming, TRUNCATE_LIMIT,
-            pipes::{self, Pipes},
-            properties, scripts,
+            CommandLine, InputClass, Streaming, TRUNCATE_LIMIT, properties, scripts, shell,
         },
         task,
     },
@@ -27,7 +25,7 @@ use crate::{
     },
 };
 
-/// What bash runs before a strict command whose pipes cannot be rewritten.
+/// What bash runs before the text of a command.
 const STRICT_PRELUDE: &str = include_str!("strict.bash");
 
 /// The identity and environment variables of an attempt.
@@ -36,6 +34,8 @@ pub(crate) struct Task {
     /// For example `m-00003-0`. Also names the working directory and the log.
     pub(crate) label: String,
     directory: PathBuf,
+    /// The file that a shell creates if one of its stages fails.
+    failure_marker: PathBuf,
     user: Option<TaskUser>,
     environment: BTreeMap<OsString, OsString>,
 }
@@ -74,7 +74,8 @@ impl Task {
         environment.insert("TMPDIR".into(), dirs.temporary(&label).into());
         environment.extend(user.as_ref().map(|_| ("HOME".into(), directory.clone().into())));
         let is_map = matches!(attempt.0, task::Task::Map(_));
-        Self { is_map, label, directory, user, environment }
+        let failure_marker = dirs.temporary(&label).join(".failed-stage");
+        Self { is_map, label, directory, failure_marker, user, environment }
     }
 
     /// Describes how to run the program `words` in this attempt.
@@ -97,8 +98,12 @@ impl Task {
             true => program.memory.0.map(|bytes| (bytes, "mapreduce.map.memory.mb")),
             false => program.memory.1.map(|bytes| (bytes, "mapreduce.reduce.memory.mb")),
         };
+        let text = scripts::shell_text_position(words).filter(|_| program.exit_counts);
+        let strict = text.map(|at| self.in_strict_shell(&spawn, words, at)).transpose()?;
         Ok(Launch {
-            actual: with_checked_pipes(&spawn, words, program),
+            failure_marker: strict.as_ref().map(|_| self.failure_marker.clone()),
+            actual: strict.unwrap_or_else(|| spawn.clone()),
+            is_grep: scripts::is_grep(name),
             spawn,
             scripts: script_names(words, program),
             memory,
@@ -106,24 +111,27 @@ impl Task {
             exit_counts: program.exit_counts,
         })
     }
-}
 
-/// Changes the text for a shell so that a failure inside a pipe is reported, or fails a strict job.
-fn with_checked_pipes(spawn: &Spawn, words: &CommandLine, program: &Streaming) -> Spawn {
-    let mut checked = spawn.clone();
-    let Some(text) = scripts::shell_text(words) else { return checked };
-    checked.arguments[1] = to_os(&match (pipes::watch(text), program.is_strict_shell) {
-        (Pipes::Watched(watched), false) => watched,
-        (_, false) => return checked,
-        (Pipes::Watched(watched), true) => format!("set -e -o pipefail; {watched}"),
-        (Pipes::None, true) => format!("set -e -o pipefail; {text}"),
-        (Pipes::Unwatched, true) => {
-            // In a variable, the prelude does not shift the line numbers in bash's messages.
-            checked.environment.insert("plumeria_strict".into(), STRICT_PRELUDE.into());
-            format!("eval \"$plumeria_strict\"; {text}\n\nexit")
+    /// Changes `spawn`, whose word `at` is the text for a shell, so that a failed stage fails it.
+    fn in_strict_shell(
+        &self,
+        spawn: &Spawn,
+        words: &CommandLine,
+        at: usize,
+    ) -> Result<Spawn, Error> {
+        let malformed = |reason| Error::Spec(format!("cannot run {:?}: {reason}", words[at]));
+        let text = shell::add_checks(&words[at]).map_err(malformed)?.text;
+        let mut strict = spawn.clone();
+        strict.program = Path::new(&spawn.program).with_file_name("bash").into();
+        // In a variable, the prelude does not shift the line numbers in bash's messages.
+        strict.arguments[at - 1] = to_os(&format!("eval \"$plumeria_strict\"; {text}"));
+        strict.environment.insert("plumeria_strict".into(), STRICT_PRELUDE.into());
+        strict.environment.insert("plumeria_failure".into(), self.failure_marker.clone().into());
+        if strict.program != spawn.program && text.contains("echo") {
+            strict.environment.insert("plumeria_echo".into(), "sh".into());
         }
-    });
-    checked
+        Ok(strict)
+    }
 }
 
 /// The file names of the user's own code.

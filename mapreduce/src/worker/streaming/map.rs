@@ -71,7 +71,11 @@ pub(crate) async fn run(
     let running = pipe::run_program(ctx, mapper, (task, &workdir), from_split, stdout_tx);
     let encoding = program.encodings.map_output;
     let output_limit = program.mapper.as_ref().map(|_| limit("mapper"));
-    let parser = OutputParser::new(encoding, &program.map_output, output_limit);
+    let kept_separator = match out {
+        MapSink::Part(..) => program.kept_separator(encoding),
+        MapSink::Collect(_) => program.kept_map_separator(),
+    };
+    let parser = OutputParser::new(encoding, (&program.map_output, kept_separator), output_limit);
     let writer = LineWriter::new(encoding, program);
     let collecting = ctx.world.blocking(move || collect(out, stdout_rx, parser, writer));
     let (input, ran, collected) = tokio::join!(feeding, running, collecting);
@@ -163,13 +167,18 @@ async fn feed(
     };
     let mut lines = Vec::new();
     let mut input = InputStats::default();
-    let mut csv = ctx.spec.is_csv().then(Rows::default);
+    let mut csv = ctx.spec.is_csv().then(|| Rows::new(ctx.spec.header_records().unwrap_or(1)));
     let (mut parser, mut is_skipped) = (None, false);
+    let mut is_at_repeated_header = false;
     while let Some(feed) = inbox.recv().await {
         if let Ok(ReadEvent::Open(piece, _)) = &feed {
             input.starts.push((*piece, input.records));
+            is_at_repeated_header = work.pieces[*piece].skips_header;
         }
         let mut take = |parsed: ParsedRecord<'_>| {
+            if std::mem::take(&mut is_at_repeated_header) {
+                return Ok(());
+            }
             let row = csv.as_mut().map(|rows| rows.next(parsed.bytes));
             is_skipped = match row {
                 None | Some((Line::Row, _)) => input.count_record(&work.skip),

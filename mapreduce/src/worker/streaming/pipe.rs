@@ -58,13 +58,35 @@ pub(crate) fn output_limit(ctx: &TaskContext, name: String) -> RecordLimit {
 
 /// Parses a program's output into records.
 pub(crate) enum OutputParser {
-    Lines {
-        splitter: Box<LineSplitter>,
-        format: Format,
-        /// A line may end with CR LF.
-        accepts_crlf: bool,
-    },
+    Lines(Box<(LineSplitter, LineParser)>),
     Binary(BinarySplitter),
+}
+
+/// Divides lines into keys and values.
+pub(crate) struct LineParser {
+    format: Format,
+    /// A line may end with CR LF.
+    accepts_crlf: bool,
+    /// See [`Streaming::kept_separator`].
+    kept_separator: Option<String>,
+    value: Vec<u8>,
+}
+
+impl LineParser {
+    fn record(&mut self, text: &[u8], emit: &mut Emit<'_>) -> Result<(), Error> {
+        let Some(separator) = &self.kept_separator else {
+            let text = text.strip_suffix(b"\r").filter(|_| self.accepts_crlf).unwrap_or(text);
+            let (key, value) = self.format.split(text);
+            return emit(key, value);
+        };
+        let (key, value) = self.format.split(text);
+        if key.len() == text.len() || *separator == self.format.separator {
+            return emit(key, &text[key.len()..]);
+        }
+        self.value.clear();
+        self.value.extend(separator.as_bytes().iter().chain(value));
+        emit(key, &self.value)
+    }
 }
 
 /// How parsed output ended. A program that dies may leave a partial record, and its own failure is
@@ -83,20 +105,27 @@ impl Ending {
 impl OutputParser {
     /// `limit` is `None` for records that the worker passes through. Their length is already
     /// bounded, and a final CR in them is data.
-    pub(crate) fn new(encoding: Encoding, format: &Format, limit: Option<RecordLimit>) -> Self {
+    pub(crate) fn new(
+        encoding: Encoding,
+        (format, kept_separator): (&Format, Option<&str>),
+        limit: Option<RecordLimit>,
+    ) -> Self {
         let (accepts_crlf, limit) = (limit.is_some(), limit.unwrap_or_else(RecordLimit::none));
         if encoding != Encoding::Text {
             return Self::Binary(BinarySplitter::new(encoding, limit));
         }
-        let (splitter, format) = (Box::new(LineSplitter::new(limit)), format.clone());
-        Self::Lines { splitter, format, accepts_crlf }
+        let kept_separator = kept_separator.map(str::to_owned);
+        let parser =
+            LineParser { format: format.clone(), accepts_crlf, kept_separator, value: Vec::new() };
+        Self::Lines(Box::new((LineSplitter::new(limit), parser)))
     }
 
     /// Parses the next bytes.
     pub(crate) fn feed(&mut self, bytes: &[u8], emit: &mut Emit<'_>) -> Result<(), Error> {
         match self {
-            Self::Lines { splitter, format, accepts_crlf } => {
-                splitter.feed(bytes, &mut |text| record(format, *accepts_crlf, text, emit))
+            Self::Lines(lines) => {
+                let (splitter, parser) = &mut **lines;
+                splitter.feed(bytes, &mut |text| parser.record(text, emit))
             }
             Self::Binary(splitter) => splitter.feed(bytes, emit),
         }
@@ -105,8 +134,9 @@ impl OutputParser {
     /// Parses the last record at the end of the output.
     pub(crate) fn finish(self, emit: &mut Emit<'_>) -> Result<Ending, Error> {
         match self {
-            Self::Lines { splitter, format, accepts_crlf } => {
-                splitter.finish(&mut |text| record(&format, accepts_crlf, text, emit))?;
+            Self::Lines(lines) => {
+                let (splitter, mut parser) = *lines;
+                splitter.finish(&mut |text| parser.record(text, emit))?;
                 Ok(Ending(None))
             }
             Self::Binary(splitter) => splitter.finish(emit).map(Ending),
@@ -126,17 +156,6 @@ impl OutputParser {
     }
 }
 
-fn record(
-    format: &Format,
-    accepts_crlf: bool,
-    text: &[u8],
-    emit: &mut Emit<'_>,
-) -> Result<(), Error> {
-    let text = text.strip_suffix(b"\r").filter(|_| accepts_crlf).unwrap_or(text);
-    let (key, value) = format.split(text);
-    emit(key, value)
-}
-
 /// Writes a program's records as lines of the job's output.
 pub(crate) struct LineWriter {
     encoding: Encoding,
@@ -146,7 +165,9 @@ pub(crate) struct LineWriter {
 
 impl LineWriter {
     pub(crate) fn new(encoding: Encoding, program: &Streaming) -> Self {
-        Self { encoding, separator: program.output.clone(), text: Vec::new() }
+        let is_kept = program.kept_separator(encoding).is_some();
+        let separator = if is_kept { String::new() } else { program.output.clone() };
+        Self { encoding, separator, text: Vec::new() }
     }
 
     pub(crate) fn write(&mut self, sink: &mut Sink, key: &[u8], value: &[u8]) -> Result<(), Error> {

@@ -1,7 +1,9 @@
 //! Runs one streaming program: pipes its input and output through bounded queues, parses its
 //! standard error, and kills it on timeout, on cancellation, or if it uses too much memory.
 
-use std::{sync::Arc, sync::atomic::AtomicU64, sync::atomic::Ordering, time::Duration};
+use std::{
+    path::PathBuf, sync::Arc, sync::atomic::AtomicU64, sync::atomic::Ordering, time::Duration,
+};
 
 use bytes::{Bytes, BytesMut};
 use tokio::{
@@ -12,7 +14,9 @@ use world::{Exit, File, Process, Spawn, World};
 
 use super::script;
 use crate::{
-    data::input::limit::RecordLimit, error::Error, protocol::streaming::lines::LineSplitter,
+    data::{counters::name, input::limit::RecordLimit},
+    error::Error,
+    protocol::streaming::lines::LineSplitter,
     worker::monitor::AttemptMonitor,
 };
 
@@ -31,6 +35,10 @@ pub(crate) struct Launch {
     pub(crate) spawn: Spawn,
     /// The command that is started, which also checks the pipes in the text for a shell.
     pub(crate) actual: Spawn,
+    /// Exists if a stage of a shell's command has failed.
+    pub(crate) failure_marker: Option<PathBuf>,
+    /// The exit code 1 means only that nothing has matched.
+    pub(crate) is_grep: bool,
     /// The file names of the user's own code, which a failure message should mention.
     pub(crate) scripts: Vec<String>,
     /// The limit on the resident memory of the process tree in bytes, and the limit's property.
@@ -138,11 +146,21 @@ impl ProgramRun<'_> {
             self.check_script(Some(code)).await?;
         }
         match ended {
-            Ok(Exit::Code(0)) => Ok(()),
             Ok(Exit::Code(_)) if !self.launch.exit_counts => Ok(()),
+            Ok(Exit::Code(0)) if self.has_failed_stage().await => {
+                Err(self.failed("a failed stage".to_owned()))
+            }
+            Ok(Exit::Code(0)) => Ok(()),
+            Ok(Exit::Code(1)) if self.launch.is_grep => Ok(()),
             Ok(exit) => Err(self.failed(exit.to_string())),
             Err(error) => Err(self.failed(error.to_string())),
         }
+    }
+
+    async fn has_failed_stage(&self) -> bool {
+        let Some(marker) = self.launch.failure_marker.clone() else { return false };
+        let disk = self.world.disk.clone();
+        self.world.blocking(move || disk.exists(&marker)).await
     }
 
     /// Fails if a defect of a script explains the exit `code`, or the failure to start.
@@ -277,7 +295,10 @@ fn report(monitor: &AttemptMonitor, line: &[u8]) -> bool {
         let (group, name) = names.split_once(',')?;
         Some((group.trim(), name.trim(), amount.trim().parse::<i64>().ok()?))
     });
-    let Some((group, name, amount)) = parsed else { return false };
+    let Some((group, name, amount)) = parsed else {
+        monitor.counters.lock().refuse(name::INVALID_UPDATES);
+        return false;
+    };
     monitor.counters.lock().change(group, name, amount);
     true
 }
@@ -333,6 +354,7 @@ mod tests {
         }
         let counters = monitor.counters.lock();
         assert_eq!((counters.get("words", "long ones"), counters.get("g", "a,b")), (7, 1));
+        assert!(counters.check().is_err());
         assert_eq!(monitor.status(), "half way");
     }
 }

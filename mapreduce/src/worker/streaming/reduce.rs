@@ -2,7 +2,8 @@
 //! output becomes the task's output.
 //!
 //! As in Hadoop, the program also runs for an empty partition, but its output and counters are then
-//! discarded. The usual reducer prints its last key after its loop, even if it has read nothing.
+//! discarded. The usual reducer prints its last key after its loop, even if it has read nothing. A job's
+//! only reducer always counts, as in a pipe.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -48,7 +49,10 @@ pub(crate) async fn run(
         ctx.world.blocking(move || merge.advance().map(|it| (it, merge))).await?;
     let (to_program, from_merge) = mpsc::channel(process::QUEUE_CAPACITY);
     let (stdout_tx, stdout_rx) = mpsc::channel(process::QUEUE_CAPACITY);
-    let (separator, order) = (program.reduce_input.clone(), ctx.route().order);
+    let order = ctx.route().order;
+    // Without a reducer, the records are the final lines already.
+    let is_final = program.kept_map_separator().is_some();
+    let separator = if is_final { String::new() } else { program.reduce_input.clone() };
     let (monitor, encodings) = (ctx.monitor.clone(), program.encodings);
     let feeding = ctx.world.blocking(move || match has_input {
         true => feed(merge, &order, (encodings, &separator), &monitor, &to_program),
@@ -67,9 +71,12 @@ pub(crate) async fn run(
     };
     let is_program = program.reducer.as_ref().is_some_and(|words| *words != [AGGREGATE]);
     let limit = is_program.then(|| pipe::output_limit(ctx, "the reducer".to_owned()));
-    let parser = OutputParser::new(encodings.reduce_output, &program.reduce_output, limit);
+    let kept = program.kept_separator(encodings.reduce_output);
+    let kept = kept.map(|it| if is_final { &*program.reduce_output.separator } else { it });
+    let parser = OutputParser::new(encodings.reduce_output, (&program.reduce_output, kept), limit);
     let writer = LineWriter::new(encodings.reduce_output, program);
-    let writing = ctx.world.blocking(move || match has_input {
+    let counts = has_input || ctx.spec.reduces == 1;
+    let writing = ctx.world.blocking(move || match counts {
         true => write(sink, stdout_rx, parser, writer),
         false => discard(sink, stdout_rx),
     });
@@ -94,7 +101,7 @@ pub(crate) async fn run(
     counters.count(name::REDUCE_GROUPS, input.groups);
     counters.count(name::SKIPPED_GROUPS, input.skipped.0);
     counters.count(name::SKIPPED_VALUES, input.skipped.1);
-    if has_input {
+    if counts {
         counters.merge(&ctx.monitor.counters.lock());
     }
     Ok(counters)

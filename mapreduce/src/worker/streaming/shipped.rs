@@ -73,7 +73,7 @@ async fn copy(ctx: &TaskContext, job: &JobDir, from: &str, to: &Path) -> Result<
     let mut offset = 0;
     while offset < source.length {
         let length = COPY_BYTES.min(source.length - offset);
-        for part in read_exact(&ctx.files, &source, offset, length).await? {
+        for part in read_exact(&ctx.files, &source, offset, length).await?.parts {
             let (file, at) = (file.clone(), offset);
             offset += part.len() as u64;
             let write = move || file.write_all_at(&part, at);

@@ -20,7 +20,7 @@ use crate::{
     },
     data::{
         counters::{Counters, name},
-        input::{read::ReadEvent, record::RecordParser},
+        input::{read::ReadEvent, record::RecordParser, text::TextNeeds},
     },
     error::Error,
     proto::Piece,
@@ -94,6 +94,7 @@ pub(crate) async fn native(
         pieces: work.pieces.clone(),
         skip: work.skip.clone(),
         named_from: ctx.spec.named_from,
+        needs: if ctx.spec.read_options().raw { TextNeeds::Bytes } else { job.needs },
         monitor: ctx.monitor.clone(),
         number: 0,
         skipped: 0,
@@ -134,6 +135,7 @@ struct NativeMap {
     pieces: Vec<Piece>,
     skip: Vec<u64>,
     named_from: usize,
+    needs: TextNeeds,
     monitor: Arc<AttemptMonitor>,
     /// Index of the next record in the split.
     number: u64,
@@ -203,10 +205,18 @@ impl NativeMap {
             self.skipped += 1;
             return Ok(());
         }
-        self.monitor.current.begin(number, piece, parsed.offset);
         let path = &self.pieces[piece].path;
+        let Some(bytes) = self.needs.prepare(parsed.bytes) else {
+            let reason = format!(
+                "the line at byte {} is not UTF-8, so its words would not be recognized; convert the \
+                 file, as with `iconv -f WINDOWS-1252 -t UTF-8`, or compare bytes with --raw",
+                parsed.offset
+            );
+            return Err(Error::Input { path: path.clone(), reason });
+        };
+        self.monitor.current.begin(number, piece, parsed.offset);
         let named_from = self.named_from;
-        let record = RawRecord { path, named_from, offset: parsed.offset, bytes: parsed.bytes };
+        let record = RawRecord { path, named_from, offset: parsed.offset, bytes: &bytes };
         let mapped = self.monitor.watchdog.switch(|| self.mapper.map(&record, &mut self.out));
         if mapped.is_ok() {
             self.monitor.current.end();

@@ -19,7 +19,7 @@ use super::memory::MemoryFiles;
 
 pub(crate) type Counts = BTreeMap<Vec<u8>, u64>;
 
-/// Seeded random text with all whitespace characters, invalid UTF-8, and words of varied length.
+/// Seeded random text with all whitespace characters, letters beyond ASCII, and words of varied length.
 pub(crate) fn text(seed: u64, bytes: usize) -> Vec<u8> {
     let mut rng = SplitMix64::seed_from_u64(seed);
     let mut random = move || rng.next_u64() >> 33;
@@ -27,10 +27,7 @@ pub(crate) fn text(seed: u64, bytes: usize) -> Vec<u8> {
     while text.len() < bytes {
         let word = (random() % 5000).min(random() % 5000);
         match word % 50 {
-            // At the start of a file, these bytes would be a byte order mark.
-            7 if !text.is_empty() => {
-                text.extend_from_slice(&[0xff, 0xfe, 0x80 | (word as u8 & 0x3f)]);
-            }
+            7 => text.extend_from_slice(&[0xc3, 0x80 | (word as u8 & 0x3f)]),
             8 => text.extend_from_slice(format!("long-{word}-").repeat(20).as_bytes()),
             _ => text.extend_from_slice(format!("w{word}").as_bytes()),
         }

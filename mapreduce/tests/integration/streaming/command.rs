@@ -31,7 +31,7 @@ fn repeated_option_is_rejected() {
 #[test]
 fn default_is_identity_with_one_reduce() {
     let result = Sandbox::with("b\t1\na\n").ok(&[]);
-    assert_eq!(result.parts, ["a\t\nb\t1\n"]);
+    assert_eq!(result.parts, ["a\nb\t1\n"]);
 }
 
 #[test]
@@ -42,7 +42,7 @@ fn identity_classes_are_accepted() {
         "-reducer",
         "org.apache.hadoop.mapred.lib.IdentityReducer",
     ]);
-    assert_eq!(result.parts, ["a\t\nb\t\n"]);
+    assert_eq!(result.parts, ["a\nb\n"]);
 }
 
 #[test]
@@ -128,11 +128,10 @@ fn quoted_backslash_reaches_program() {
 }
 
 #[test]
-fn pipe_requires_shell_property() {
-    let sandbox = Sandbox::with("b\na\n");
-    let error = sandbox.error_of(&["-mapper", "cat | tr a-z A-Z"]);
-    assert!(error.contains("plumeria.shell=strict"), "{error}");
-    let result = sandbox.ok(&["-mapper", "cat | tr a-z A-Z", "-D", "plumeria.shell=true"]);
+fn property_gives_any_command_a_shell() {
+    let mapper = ["-mapper", "tr $FROM A-Z", "-cmdenv", "FROM=a-z"];
+    let result =
+        Sandbox::with("b\na\n").ok(&[&mapper[..], &["-D", "plumeria.shell=true"]].concat());
     assert_eq!(result.all(), "A\nB\n");
 }
 
@@ -172,7 +171,7 @@ fn environment_describes_the_task() {
     std::fs::remove_dir_all(sandbox.path("out")).unwrap();
     let result =
         sandbox.ok(&["-reducer", &script, "-numReduceTasks", "2", "-D", "mapreduce.job.name=n"]);
-    assert_eq!(result.parts, ["false 0 2 n\t\n", "false 1 2 n\t\n"]);
+    assert_eq!(result.parts, ["false 0 2 n\n", "false 1 2 n\n"]);
 }
 
 #[test]

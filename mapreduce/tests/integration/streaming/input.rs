@@ -46,7 +46,7 @@ fn hidden_files_are_ignored() {
     let sandbox = Sandbox::with("a\n");
     sandbox.put("in/.hidden", "h\n");
     sandbox.put("in/_SUCCESS", "s\n");
-    sandbox.put("in/_logs/x", "l\n");
+    sandbox.put("in/_temporary/x", "l\n");
     assert_eq!(sandbox.ok(&[]).all(), "a\n");
 }
 
@@ -57,7 +57,7 @@ fn output_can_be_the_next_input() {
     let second = ["-input", "@/out", "-output", "@/second"];
     sandbox.run_only(&second).unwrap();
     let all = std::fs::read_to_string(sandbox.path("second/part-00000")).unwrap();
-    assert_eq!(all, "a\t\nb\t\nb\t\n");
+    assert_eq!(all, "a\nb\nb\n");
 }
 
 #[test]
@@ -152,7 +152,7 @@ fn empty_file_gets_a_map() {
     sandbox.put("in/empty", "");
     sandbox.put("in/empty.gz", "");
     let result = sandbox.ok(&["-mapper", "sh -c 'cat; echo end'", "-reducer", "NONE"]);
-    assert_eq!(result.parts, ["x\t\nend\t\n", "end\t\n", "end\t\n"]);
+    assert_eq!(result.parts, ["x\nend\n", "end\n", "end\n"]);
 }
 
 #[test]

@@ -122,7 +122,7 @@ fn early_exit() {
     // One reduce is much slower than the others, and the job must wait for it.
     let script = "sh -c '[ $mapreduce_task_partition = 1 ] && sleep 1; cat; echo end'";
     let result = sandbox.ok(&["-reducer", script, "-numReduceTasks", "3"]);
-    assert!(result.parts.iter().all(|part| part.ends_with("end\t\n")), "{:?}", result.parts);
+    assert!(result.parts.iter().all(|part| part.ends_with("end\n")), "{:?}", result.parts);
     let names = sandbox.names("out");
     assert_eq!(names, ["_SUCCESS", "part-00000", "part-00001", "part-00002"]);
     std::thread::sleep(std::time::Duration::from_millis(300));

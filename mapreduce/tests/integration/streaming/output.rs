@@ -31,7 +31,7 @@ fn map_only_output_is_unsorted() {
     for options in
         [&["-reducer", "NONE"][..], &["-numReduceTasks", "0"], &["-D", "mapreduce.job.reduces=0"]]
     {
-        assert_eq!(sandbox.ok(options).parts, ["b\t\na\t\n", "d\t\nc\t\n"], "{options:?}");
+        assert_eq!(sandbox.ok(options).parts, ["b\na\n", "d\nc\n"], "{options:?}");
         std::fs::remove_dir_all(sandbox.path("out")).unwrap();
     }
 }
@@ -44,7 +44,7 @@ fn output_can_be_compressed() {
     let file = std::fs::File::open(sandbox.path("out/part-00000.gz")).unwrap();
     let mut text = String::new();
     flate2::read::GzDecoder::new(file).read_to_string(&mut text).unwrap();
-    assert_eq!(text, "a\t\nb\t\n");
+    assert_eq!(text, "a\nb\n");
 }
 
 #[test]
@@ -65,16 +65,14 @@ fn last_output_line_gets_a_newline() {
 fn custom_output_separator() {
     let result = Sandbox::with("k\tv\tw\nalone\n")
         .ok(&["-D", "mapreduce.output.textoutputformat.separator=: "]);
-    assert_eq!(result.all(), "alone: \nk: v\tw\n");
+    assert_eq!(result.all(), "alone\nk: v\tw\n");
 }
 
 #[test]
-fn empty_value_keeps_output_separator() {
+fn empty_separator_removes_the_tab_of_an_empty_value() {
     let sandbox = Sandbox::with("k\n");
-    assert_eq!(sandbox.ok(&["-mapper", "cat", "-reducer", "NONE"]).parts, ["k\t\n"]);
-    std::fs::remove_dir_all(sandbox.path("out")).unwrap();
     let without = "mapreduce.output.textoutputformat.separator=";
-    assert_eq!(sandbox.ok(&["-mapper", "cat", "-D", without]).parts, ["k\n"]);
+    assert_eq!(sandbox.ok(&["-reducer", "cat", "-D", without]).parts, ["k\n"]);
 }
 
 #[test]
@@ -126,5 +124,5 @@ fn replaced_output_is_left_to_new_job() {
         assert!(error.contains("now used by something else"), "{error}");
     });
     assert_eq!(first.names("out"), ["_SUCCESS", "part-00000"]);
-    assert_eq!(std::fs::read_to_string(first.path("out/part-00000")).unwrap(), "second\t\n");
+    assert_eq!(std::fs::read_to_string(first.path("out/part-00000")).unwrap(), "second\n");
 }

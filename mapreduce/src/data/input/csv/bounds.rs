@@ -5,16 +5,20 @@
 
 use std::ops::Range;
 
-use super::quoting::{Dialects, has_delimiter, without_end};
+use super::{
+    header::{self, SAMPLE_BYTES},
+    quoting::{Dialects, without_end},
+};
 use crate::data::input::{plan::max_last_split, record::ParsedRecord};
 
 /// What is known about the header.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Header {
-    Incomplete,
+    /// This many of its records have not ended yet.
+    Incomplete(u64),
     /// The header ends at this offset.
     Ends(u64),
-    /// The first record may not be the header, or the dialects disagree on its end.
+    /// The dialects disagree on its end.
     Uncertain,
 }
 
@@ -23,22 +27,25 @@ pub(crate) struct Bounds {
     size: u64,
     target: u64,
     header: Header,
-    has_one_column: bool,
-    /// `None` before the first line.
-    dialects: Option<Dialects>,
+    /// The first lines, unless the user has given the length of the header.
+    sample: Option<Vec<u8>>,
+    dialects: Dialects,
     /// The offsets of the splits so far.
     starts: Vec<u64>,
 }
 
 impl Bounds {
     /// Plans splits of about `target` bytes for a file of `size` bytes.
-    pub(crate) fn new(size: u64, target: u64) -> Self {
+    pub(crate) fn new(size: u64, target: u64, header_records: Option<u64>) -> Self {
         Self {
             size,
             target,
-            header: Header::Incomplete,
-            has_one_column: false,
-            dialects: None,
+            header: match header_records.unwrap_or(1) {
+                0 => Header::Ends(0),
+                records => Header::Incomplete(records),
+            },
+            sample: header_records.is_none().then(Vec::new),
+            dialects: Dialects::new(),
             starts: vec![0],
         }
     }
@@ -49,21 +56,23 @@ impl Bounds {
             return;
         }
         let text = without_end(line.bytes);
-        if self.dialects.is_none() {
-            self.read_first_line(text);
-        } else if self.has_one_column && has_delimiter(text) {
-            // The first line may be a title.
-            self.header = Header::Uncertain;
+        if let Some(sample) = self.sample.as_mut().filter(|it| it.len() < SAMPLE_BYTES) {
+            sample.extend_from_slice(line.bytes);
         }
-        let dialects = self.dialects.get_or_insert_with(Dialects::new);
-        dialects.advance(text);
-        let open = || dialects.open();
+        self.dialects.advance(text);
+        let open = || self.dialects.open();
         let is_bound = !open().any(|is_open| is_open) && !text.ends_with(b"\\");
         let end = line.offset + line.bytes.len() as u64;
         let start = self.starts.last().copied().unwrap_or(0);
         match self.header {
-            Header::Incomplete if is_bound => self.header = Header::Ends(end),
-            Header::Incomplete if !open().all(|is_open| is_open) => self.header = Header::Uncertain,
+            Header::Incomplete(1) if is_bound => self.header = Header::Ends(end),
+            Header::Incomplete(records) if is_bound => {
+                // A title says nothing about the delimiter.
+                (self.header, self.dialects) = (Header::Incomplete(records - 1), Dialects::new());
+            }
+            Header::Incomplete(_) if !open().all(|is_open| is_open) => {
+                self.header = Header::Uncertain;
+            }
             Header::Ends(_)
                 if is_bound
                     && end < self.size
@@ -76,19 +85,13 @@ impl Bounds {
         }
     }
 
-    fn read_first_line(&mut self, text: &[u8]) {
-        // Some programs skip an empty line, a comment and Excel's `sep=;`.
-        if text.is_empty() || text.starts_with(b"#") || text.starts_with(b"sep=") {
-            self.header = Header::Uncertain;
-        }
-        self.has_one_column = !has_delimiter(text);
-    }
-
     /// The length of the header, and the ranges of the splits.
     pub(crate) fn finish(self) -> (u64, Vec<Range<u64>>) {
         let (header_length, starts) = match self.header {
-            Header::Ends(length) => (length, self.starts),
-            Header::Incomplete | Header::Uncertain => (0, vec![0]),
+            Header::Ends(length) if self.sample.as_deref().is_none_or(header::is_complete) => {
+                (length, self.starts)
+            }
+            _ => (0, vec![0]),
         };
         let ends = starts.iter().skip(1).chain([&self.size]);
         (header_length, starts.iter().zip(ends).map(|(start, end)| *start..*end).collect())

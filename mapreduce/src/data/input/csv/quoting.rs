@@ -9,12 +9,7 @@
 
 use csv_core::{ReadRecordResult, Reader, ReaderBuilder};
 
-const DELIMITERS: [u8; 4] = *b",;\t|";
-
-/// Whether one of the usual delimiters occurs in `text`.
-pub(super) fn has_delimiter(text: &[u8]) -> bool {
-    DELIMITERS.iter().any(|delimiter| text.contains(delimiter))
-}
+pub(super) const DELIMITERS: [u8; 4] = *b",;\t|";
 
 /// A line without its LF, CR or CR LF.
 pub(super) fn without_end(line: &[u8]) -> &[u8] {

@@ -21,12 +21,20 @@ fn lines(bytes: &[u8], offset: u64, chunk: usize, mut visit: impl FnMut(ParsedRe
 
 /// What each mapper reads, and the number of rows that they count.
 fn mapper_inputs(file: &[u8], target: u64, chunk: usize) -> (Vec<String>, usize) {
-    let mut bounds = Bounds::new(file.len() as u64, target);
+    inputs_with_header(file, (target, chunk), None)
+}
+
+fn inputs_with_header(
+    file: &[u8],
+    (target, chunk): (u64, usize),
+    records: Option<u64>,
+) -> (Vec<String>, usize) {
+    let mut bounds = Bounds::new(file.len() as u64, target, records);
     lines(file, 0, chunk, |line| bounds.add(line));
     let (header_length, ranges) = bounds.finish();
     let (mut inputs, mut count) = (Vec::new(), 0);
     for range in ranges {
-        let (mut rows, mut input) = (Rows::default(), Vec::new());
+        let (mut rows, mut input) = (Rows::new(records.unwrap_or(1)), Vec::new());
         let header = 0..header_length.min(range.start);
         for part in [header, range] {
             lines(&file[part.start as usize..part.end as usize], part.start, chunk, |line| {
@@ -104,8 +112,14 @@ fn no_dialect_is_split_inside_a_row() {
         ("a\tb\n", "1\tx\\\ny\n"),
     ] {
         let rows = vec![row.to_owned(); 9];
-        let (inputs, _) = mapper_inputs((header.to_owned() + &rows.concat()).as_bytes(), 1, 7);
-        assert_whole_rows(&inputs, header, &rows);
+        for records in [None, Some(1)] {
+            let file = header.to_owned() + &rows.concat();
+            assert_whole_rows(
+                &inputs_with_header(file.as_bytes(), (1, 7), records).0,
+                header,
+                &rows,
+            );
+        }
     }
 }
 
@@ -131,9 +145,33 @@ fn quoted_line_breaks_arrive_unchanged_in_every_dialect() {
 
 #[test]
 fn file_with_a_doubtful_header_is_not_split() {
-    for start in ["", "\n", "# made by a,b\n", "sep=,\n", "Sales\n", "a\",b\n", "\u{feff}#,\n"] {
+    for start in [
+        "",
+        "\n",
+        "# made by a,b\n",
+        "sep=,\n",
+        "Sales\n",
+        "a\",b\n",
+        "\u{feff}#,\n",
+        "Sales,\n",
+        "\"Sales, 2026\"\n",
+        "Sales,2026\n",
+        "x,y\n",
+        "a,b,c\n",
+    ] {
         let file = format!("{start}a,b\n{}", "1,2\n".repeat(5));
         let expected = if start.is_empty() { 5 } else { 1 };
         assert_eq!(mapper_inputs(file.as_bytes(), 1, 7).0.len(), expected, "{start:?}");
+    }
+}
+
+#[test]
+fn user_gives_the_number_of_leading_records() {
+    for (header, records) in [("", 0), ("Sales;\na;b\n", 2), ("\n\"Sales\nreport\"\n\n1;2\n", 4)] {
+        let rows = vec!["1;\"a\nb\"\n".to_owned(); 5];
+        let file = header.to_owned() + &rows.concat();
+        let (inputs, count) = inputs_with_header(file.as_bytes(), (1, 7), Some(records));
+        assert_whole_rows(&inputs, header, &rows);
+        assert_eq!((inputs.len(), count), (5, 5), "{header:?}");
     }
 }
