@@ -11,6 +11,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .type_attribute("plumeria.mapreduce.InodeVersion", serde_derives)
         .field_attribute("plumeria.mapreduce.Piece.header_length", "#[serde(default)]")
         .field_attribute("plumeria.mapreduce.Piece.skips_header", "#[serde(default)]")
+        .field_attribute("plumeria.mapreduce.Piece.keeps_cr", "#[serde(default)]")
         .type_attribute("plumeria.mapreduce.RangeRead", serde_derives)
         .type_attribute("plumeria.mapreduce.RangeRead", "#[derive(PartialOrd, Ord)]")
         .compile_fds(files)?;

@@ -58,7 +58,7 @@ printf 'caf\xe9 open\n' >windows
 for job in wordcount $'grep caf\xc3\xa9'; do
     run $job windows && fail "$job has read another encoding"
     says '/windows: the line at byte 0 is not UTF-8'
-    run $job windows --raw
+    run $job --raw windows
 done
 run grep open windows
 output_is windows

@@ -65,7 +65,7 @@ try:
     for name, ids, mode in ("owner", (100007, 9), 0o600), ("group", (9, 8), 0o604), ("open", (9, 9), 0o644):
         with open(f"{plain}/{name}", "w"):
             os.chown(f"{plain}/{name}", *ids)
-        subprocess.run([program, "snapshot", "create", "-q", cluster, name], check=True)
+        subprocess.run([program, "snapshot", "create", cluster, name], check=True)
         os.chmod(f"{plain}/{name}", mode)
         os.seteuid(100007)
         try:

@@ -99,6 +99,7 @@ struct RawOptions {
     json: bool,
     verbose: bool,
     lazy: bool,
+    all_files: bool,
     map_debug: Option<String>,
     reduce_debug: Option<String>,
     /// Names of the properties that the parser has looked up.
@@ -297,7 +298,7 @@ impl RawOptions {
             split_bytes: self.split_bytes()?,
             // By default each task reads one file, because the file name is in its environment.
             together: self.input_class() == InputClass::CombineText,
-            hidden: false,
+            hidden: self.all_files,
             nested: self.flag(nested, false)?,
             attempts: self.attempts()?,
             skip,

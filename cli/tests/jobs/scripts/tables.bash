@@ -19,8 +19,8 @@ has 1000 2 'two leading records'
 
 mkdir small bare
 for number in $(seq 10); do
-    { echo n,city; rows 3; } >"small/$number.csv"
-    { printf '\xef\xbb\xbfm,city\r\n'; rows 2; } | gzip >"small/$number.csv.gz"
+    { echo n,city; rows 3; } >"small/a$number.csv"
+    { printf '\xef\xbb\xbfm,city\r\n'; rows 2; } | gzip >"small/b$number.csv.gz"
     rows 2 >"bare/$number.csv"
 done
 combined() { count "$@" -inputformat CombineTextInputFormat; }
@@ -30,3 +30,9 @@ combined 0 -input bare
 has 20 10 'equal rows that are no header'
 combined 0 -input bare -D plumeria.csv.header.records=0
 has 20 1 'no headers'
+streaming -input small/a1.csv small/b1.csv.gz small/a2.csv -inputformat CombineTextInputFormat -mapper 'head -c 1' -reducer NONE
+[ "$(cat out/part-* | xargs)" = 'n m n' ] || fail 'the order of the inputs has changed'
+
+rows 1000 | tr '\n' '\r' >old-mac
+count 0 -input old-mac -D dfs.blocksize=5k
+has 1000 1 'lines that end with CR'

@@ -119,7 +119,7 @@ impl Search<'_> {
             let (count, names) = (self.hidden.len(), list(&self.hidden));
             tracing::warn!(
                 "skipped {count} hidden name(s): {names}; to read such files, list them as inputs or \
-                 use `mr run --all-files`"
+                 use --all-files"
             );
         }
     }
@@ -195,7 +195,7 @@ impl Search<'_> {
                 }
                 let mut entries = self.entries(&path).await?;
                 entries.retain(|entry| entry.name == *bytes || matches(&bytes, &entry.name));
-                let entries = self.select(entries).into_iter();
+                let entries = self.select(entries, part.starts_with('.')).into_iter();
                 next.extend(entries.map(|entry| format!("{path}/{}", escape(&entry.name))));
             }
             paths = next;
@@ -231,7 +231,7 @@ impl Search<'_> {
                     ancestors.push(ino);
                     let failed = |error| Error::files(format!("listing the input {path}"), error);
                     let entries = self.files.list(ino).await.map_err(failed)?;
-                    for entry in self.select(entries).into_iter().rev() {
+                    for entry in self.select(entries, false).into_iter().rev() {
                         let path = format!("{path}/{}", escape(&entry.name));
                         stack.push(((path, entry.stat), depth + 1));
                     }
@@ -247,9 +247,10 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// Removes and counts the hidden entries, and sorts the others by name.
-    fn select(&mut self, mut entries: Vec<DirEntry>) -> Vec<DirEntry> {
-        let hidden = entries.extract_if(.., |entry| !self.options.hidden && is_hidden(&entry.name));
+    /// Removes and records the hidden entries unless a pattern `asks_for_hidden`, and sorts the others by name.
+    fn select(&mut self, mut entries: Vec<DirEntry>, asks_for_hidden: bool) -> Vec<DirEntry> {
+        let reads_hidden = self.options.hidden || asks_for_hidden;
+        let hidden = entries.extract_if(.., |entry| !reads_hidden && is_hidden(&entry.name));
         self.hidden.extend(hidden.map(|entry| escape(&entry.name).into_owned()));
         entries.sort_by(|a, b| a.name.cmp(&b.name));
         entries

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::{
     detect::{Content, HEAD_BYTES, detect},
     limit::RecordLimit,
-    record::{RecordFormat, RecordParser},
+    record::{LoneCr, RecordFormat, RecordParser},
 };
 use crate::{data::codec::Codec, error::Error, proto::Piece};
 
@@ -50,6 +50,17 @@ impl ReadOptions {
         self.line_ranges || (self.is_csv && !is_whole_file(piece))
     }
 
+    /// The planner divides no file whose lines end with CR, except into exact pieces.
+    pub(crate) fn lone_cr(&self, piece: &Piece) -> LoneCr {
+        let is_plain_lines =
+            self.record_format == RecordFormat::Lines && !self.is_csv && !self.line_ranges;
+        match is_plain_lines && piece.keeps_cr {
+            true if is_whole_file(piece) => LoneCr::ByHead,
+            true => LoneCr::Data,
+            false => LoneCr::LineEnd,
+        }
+    }
+
     /// Creates the parser for the decoded bytes of `piece`.
     pub(crate) fn parser(&self, piece: &Piece) -> RecordParser {
         let format = &self.record_format;
@@ -67,6 +78,7 @@ impl ReadOptions {
         parser
             .skip_byte_order_mark(format.is_text() && !self.raw)
             .keep_line_ends(self.is_csv)
+            .with_lone_cr(self.lone_cr(piece))
             .with_limit(RecordLimit::new(self.max_record_bytes, to_error))
     }
 }

@@ -70,7 +70,7 @@ pub(crate) fn choose_split_size(files: &[InputFile], workers: usize, wanted: u64
     least.max((each / TASKS_PER_WORKER).min(wanted.saturating_mul(2)))
 }
 
-/// Divides and combines files into splits.
+/// Divides and combines files into splits, in their order.
 pub(crate) fn splits<'a>(
     files: impl IntoIterator<Item = &'a InputFile>,
     options: &SplitOptions<'_>,
@@ -84,7 +84,12 @@ pub(crate) fn splits<'a>(
         file.size() > 0 || !options.together || options.record_format == RecordFormat::Whole
     };
     for file in files.into_iter().filter(needs_map) {
-        if !options.is_small(file) {
+        let is_small = options.is_small(file);
+        if group_cost > 0 && (!is_small || group_cost + file.size() + FILE_COST > target) {
+            splits.push(std::mem::take(&mut group));
+            group_cost = 0;
+        }
+        if !is_small {
             let whole = !options.splittable.contains(file.path.as_str());
             split_file(
                 file,
@@ -93,10 +98,6 @@ pub(crate) fn splits<'a>(
                 &mut splits,
             );
             continue;
-        }
-        if group_cost > 0 && group_cost + file.size() + FILE_COST > target {
-            splits.push(std::mem::take(&mut group));
-            group_cost = 0;
         }
         group.pieces.push(file.whole());
         group.bytes += file.size();
@@ -206,7 +207,7 @@ mod tests {
         };
         let splits = splits(&files(&[10, 20, 99 << 20]), &options);
         let sizes: Vec<_> = splits.iter().map(|split| (split.pieces.len(), split.bytes)).collect();
-        assert_eq!(sizes, [(1, 32 << 20), (1, 32 << 20), (1, 35 << 20), (2, 30)]);
+        assert_eq!(sizes, [(2, 30), (1, 32 << 20), (1, 32 << 20), (1, 35 << 20)]);
     }
 
     #[test]

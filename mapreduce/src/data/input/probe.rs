@@ -10,7 +10,7 @@ use super::{
     decode::{DecodeError, Decoded, unsupported},
     detect::{Content, HEAD_BYTES},
     options::ReadOptions,
-    record::RecordFormat,
+    record::{LoneCr, RecordFormat, has_cr_lines},
     version::{InputFile, read_exact},
 };
 use crate::{
@@ -51,11 +51,16 @@ pub(crate) async fn probe(
     file: &InputFile,
     options: &ReadOptions,
 ) -> Result<Decoding, Error> {
-    if options.raw || file.size() == 0 {
+    if file.size() == 0 {
         return Ok(Decoding::None);
     }
     let head = read_start(files, file, HEAD_BYTES as u64).await?;
     let codec = match options.detect(&head, &file.path) {
+        Content::Plain
+            if options.lone_cr(&file.whole()) == LoneCr::ByHead && has_cr_lines(&head.concat()) =>
+        {
+            return Ok(Decoding::Other);
+        }
         Content::Plain => return Ok(Decoding::None),
         Content::Utf16(_) => return Ok(Decoding::Other),
         Content::Unsupported(format) => return Err(unsupported(&file.path, format, &[])),

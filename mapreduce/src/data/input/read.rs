@@ -209,7 +209,7 @@ impl Reader {
 
     /// Reads past the end of a piece until its last record is complete.
     async fn read_tail(&self, at: usize, piece: &Piece) -> Result<(), Stop> {
-        let mut tail = TailScanner::new(&self.options.record_format);
+        let mut tail = TailScanner::new(&self.options.record_format, self.options.lone_cr(piece));
         if matches!(self.options.record_format, RecordFormat::Fixed(_)) {
             return Ok(());
         }
@@ -321,7 +321,10 @@ impl Reader {
                             return Ok(self.send(ReadEvent::Close).await?);
                         }
                         self.send(ReadEvent::End).await?;
-                        overrun = Some(TailScanner::new(&self.options.record_format));
+                        overrun = Some(TailScanner::new(
+                            &self.options.record_format,
+                            self.options.lone_cr(piece),
+                        ));
                     }
                     is_first = false;
                     let unpacked = self.world.blocking(move || block.unpack()).await;

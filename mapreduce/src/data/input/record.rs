@@ -3,12 +3,12 @@
 //! Line handling follows Hadoop's `LineRecordReader`. A split that does not start a file discards
 //! its first, possibly partial, line, and every split takes each line that starts at or before its
 //! end. The splits therefore yield each record exactly once, wherever the boundaries fall. A line
-//! ends at LF, CR, CR LF or the end of the file.
+//! ends at LF, CR LF or the end of the file, and perhaps at a [lone CR](LoneCr).
 
-use memchr::{memchr2, memmem::Finder};
+use memchr::{memchr, memchr2, memmem::Finder};
 use serde::{Deserialize, Serialize};
 
-use super::limit::RecordLimit;
+use super::{detect::HEAD_BYTES, limit::RecordLimit};
 use crate::error::Error;
 
 /// The UTF-8 byte order mark, which Hadoop skips at the start of a file.
@@ -65,6 +65,22 @@ impl RecordFormat {
     }
 }
 
+/// What a CR is that no LF follows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LoneCr {
+    LineEnd,
+    /// As for the programs in a pipe.
+    Data,
+    /// See [`has_cr_lines`].
+    ByHead,
+}
+
+/// Whether a file that starts with `head` has CR as its only line end.
+pub(crate) fn has_cr_lines(head: &[u8]) -> bool {
+    let head = &head[..head.len().min(HEAD_BYTES)];
+    memchr(b'\n', head).is_none() && memchr(b'\r', &head[..head.len().saturating_sub(1)]).is_some()
+}
+
 /// A record and its offset in the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ParsedRecord<'a> {
@@ -91,6 +107,7 @@ pub(crate) struct RecordParser {
     /// Whether a UTF-8 byte order mark at the start of a text file is removed.
     skip_bom: bool,
     keeps_line_ends: bool,
+    lone_cr: LoneCr,
     done: bool,
 }
 
@@ -114,6 +131,7 @@ impl RecordParser {
             after_cr: false,
             skip_bom: *record_format == RecordFormat::Lines,
             keeps_line_ends: false,
+            lone_cr: LoneCr::LineEnd,
             done: begin >= end,
         }
     }
@@ -131,6 +149,11 @@ impl RecordParser {
     /// Sets whether lines include their LF, CR or CR LF. By default, they do not.
     pub(crate) fn keep_line_ends(self, keeps_line_ends: bool) -> Self {
         Self { keeps_line_ends, ..self }
+    }
+
+    /// By default, a lone CR ends a line.
+    pub(crate) fn with_lone_cr(self, lone_cr: LoneCr) -> Self {
+        Self { lone_cr, ..self }
     }
 
     /// Sets the limit on the length of a record. By default, there is none.
@@ -215,12 +238,14 @@ impl RecordParser {
         if self.owns_record() {
             let offset = self.start;
             self.limit.check(offset, self.carry.len() + rest.len())?;
-            if self.carry.is_empty() {
-                emit(ParsedRecord { offset, bytes: rest })?;
+            let bytes = if self.carry.is_empty() {
+                rest
             } else {
                 self.limit.extend(offset, &mut self.carry, rest)?;
-                emit(ParsedRecord { offset, bytes: &self.carry })?;
-            }
+                &self.carry
+            };
+            let without_cr = bytes.strip_suffix(b"\r").filter(|_| self.lone_cr == LoneCr::Data);
+            emit(ParsedRecord { offset, bytes: without_cr.unwrap_or(bytes) })?;
         }
         self.carry.clear();
         self.after_cr = false;
@@ -235,6 +260,9 @@ impl RecordParser {
         emit: &mut impl FnMut(ParsedRecord<'_>) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let base = self.position;
+        if self.lone_cr == LoneCr::ByHead && !bytes.is_empty() {
+            self.lone_cr = if has_cr_lines(bytes) { LoneCr::LineEnd } else { LoneCr::Data };
+        }
         let mut at = 0;
         if self.after_cr
             && let Some(first) = bytes.first()
@@ -245,7 +273,7 @@ impl RecordParser {
         }
         while !self.done {
             let rest = &bytes[at..];
-            let Some(length) = memchr2(b'\n', b'\r', rest) else {
+            let Some(length) = find_line_end(rest, self.lone_cr) else {
                 self.position = base + at as u64;
                 return self.carry_over(rest);
             };
@@ -344,16 +372,21 @@ impl RecordParser {
     }
 }
 
+fn find_line_end(bytes: &[u8], lone_cr: LoneCr) -> Option<usize> {
+    if lone_cr == LoneCr::LineEnd { memchr2(b'\n', b'\r', bytes) } else { memchr(b'\n', bytes) }
+}
+
 /// Scans the bytes after the end of a split to detect when its last record is complete.
 pub(crate) struct TailScanner {
     record_format: RecordFormat,
+    lone_cr: LoneCr,
     seen: Vec<u8>,
     after_cr: bool,
 }
 
 impl TailScanner {
-    pub(crate) fn new(record_format: &RecordFormat) -> Self {
-        Self { record_format: record_format.clone(), seen: Vec::new(), after_cr: false }
+    pub(crate) fn new(record_format: &RecordFormat, lone_cr: LoneCr) -> Self {
+        Self { record_format: record_format.clone(), lone_cr, seen: Vec::new(), after_cr: false }
     }
 
     /// Scans the next bytes past the split. Returns true when no more bytes are needed.
@@ -365,7 +398,7 @@ impl TailScanner {
                 if self.after_cr && !bytes.is_empty() {
                     return true;
                 }
-                let found = memchr2(b'\n', b'\r', bytes);
+                let found = find_line_end(bytes, self.lone_cr);
                 // After a CR, one more byte is needed to check for an LF.
                 self.after_cr =
                     found == Some(bytes.len().wrapping_sub(1)) && bytes.ends_with(b"\r");

@@ -121,7 +121,16 @@ impl InputFile {
         let last = offset + length == self.size();
         let path = self.path.clone();
         let version = Some(self.version);
-        Piece { ino: self.ino.0, offset, length, last, path, version, ..Piece::default() }
+        Piece {
+            ino: self.ino.0,
+            offset,
+            length,
+            last,
+            path,
+            version,
+            keeps_cr: true,
+            ..Piece::default()
+        }
     }
 
     pub(crate) fn whole(&self) -> Piece {

@@ -41,6 +41,7 @@ Plumeria options
   --local               run on local paths, without a cluster
   --cluster CLUSTER     the cluster to use, if the paths do not identify it
   --volume NAME         the volume, whose paths then need no mount
+  --all-files           also read dot files, and bookkeeping files such as _SUCCESS
   --page PORT           serve a status page on localhost
   --json                print the result as JSON";
 
@@ -86,6 +87,7 @@ impl RawOptions {
                 || rest.next().ok_or_else(|| usage(format_args!("{option} needs a value")));
             match option {
                 "--local" => raw.local = true,
+                "--all-files" => raw.all_files = true,
                 "--json" => raw.json = true,
                 "-verbose" => raw.verbose = true,
                 "-lazyOutput" => raw.lazy = true,

@@ -86,7 +86,7 @@ impl RawOptions {
                  such as cut, awk or `java -cp JAR MAIN_CLASS`"
             )));
         }
-        let words = match self.shell()?.or_else(|| words::has_operator(text).then_some("bash")) {
+        let words = match self.shell()?.or_else(|| words::needs_shell(text).then_some("bash")) {
             Some(shell) => vec![shell.to_owned(), "-c".to_owned(), text.to_owned()],
             None => words::split(text)
                 .ok_or_else(|| usage(format_args!("unclosed quote in {text:?}")))?,
@@ -172,17 +172,12 @@ impl RawOptions {
 
 /// Fails if a stage of `command` could fail unnoticed.
 fn check_pipes(command: &CommandLine) -> Result<(), &'static str> {
-    let is_unchecked = match shell_text_position(command) {
-        Some(at) => shell::add_checks(&command[at])?.passes_on_a_pipe,
-        None => shell::passes_on_a_pipe(&Vec::from_iter(command.iter().map(String::as_str))),
+    let gap = match shell_text_position(command) {
+        Some(at) => shell::add_checks(&command[at])?.gap,
+        None => shell::passes_on_a_pipe(&Vec::from_iter(command.iter().map(String::as_str)))
+            .then_some(shell::NESTED_PIPE),
     };
-    if is_unchecked {
-        return Err(
-            "a pipe in a nested shell or in eval could fail unnoticed; run that pipe with \
-                    `bash -o pipefail -c`",
-        );
-    }
-    Ok(())
+    gap.map_or(Ok(()), Err)
 }
 
 /// Whether a command looks like `org.example.MyMapper`.

@@ -21,8 +21,14 @@ pub(crate) fn split(command: &str) -> Option<Vec<String>> {
     quote.is_none().then_some(words)
 }
 
-/// Whether `command` has an operator of the shell outside quotes, and not after a backslash.
-pub(crate) fn has_operator(command: &str) -> bool {
+/// Whether `command` has an operator of the shell outside quotes, and not after a backslash, or starts
+/// with an assignment.
+pub(crate) fn needs_shell(command: &str) -> bool {
+    let is_name =
+        |name: &str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+    if command.trim_start().split_once('=').is_some_and(|(name, _)| is_name(name)) {
+        return true;
+    }
     let (mut quote, mut previous) = (None, ' ');
     command.trim().chars().any(|character| {
         let is_escaped = std::mem::replace(&mut previous, character) == '\\';

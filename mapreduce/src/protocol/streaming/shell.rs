@@ -7,14 +7,10 @@
 
 use super::scripts::{file_name, is_grep, is_python, is_shell};
 
-/// The text before and after a command.
-type Wrapper = [&'static str; 2];
-
-/// `||` would turn errexit off inside a compound command or a function.
-const STAGE: Wrapper = ["{ set +e; ( set -e; ", " ); plumeria_stage $?; }"];
-const GREP_STAGE: Wrapper = ["{ ", " || plumeria_grep_stage $?; }"];
-const PYTHON_STAGE: Wrapper = ["{ ", " || plumeria_python_stage $?; }"];
-const GREP: Wrapper = ["{ ", " || plumeria_grep $?; }"];
+/// The text before and after a stage. `||` would turn errexit off inside a compound command or a function.
+const STAGE: [&str; 2] = ["{ set +e; ( set -e; ", " ); plumeria_stage $?; }"];
+/// The programs that pass on the status of the program among their arguments.
+const LAUNCHERS: [&str; 5] = ["env", "command", "timeout", "stdbuf", "nice"];
 /// The worker ends all processes when the shell has ended, which would cut their output short.
 const WAIT: &str = "\n\nplumeria_status=$?; wait; exit \"$plumeria_status\"";
 
@@ -30,20 +26,23 @@ const UNCLOSED: Malformed = "a quote, a bracket or a compound command is not clo
 /// The text for a shell, with its checks.
 pub(crate) struct Checked {
     pub(crate) text: String,
-    /// See [`passes_on_a_pipe`].
-    pub(crate) passes_on_a_pipe: bool,
+    /// What the checks cannot reach, and its remedy.
+    pub(crate) gap: Option<&'static str>,
 }
 
+pub(crate) const NESTED_PIPE: &str = "a pipe in a nested shell or in eval could fail unnoticed; run that pipe with `bash -o pipefail -c`";
+const UNAWAITED_OUTPUT: &str =
+    "no shell waits for a command in >(...); write a file, and then read it";
+
 pub(crate) fn add_checks(text: &str) -> Result<Checked, Malformed> {
-    let mut scanner = Scanner {
-        text,
-        reads_statuses: text.contains("$?") || text.contains("PIPESTATUS"),
-        reads_background_id: text.contains("$!"),
-        ..Scanner::default()
+    let scan = |reads: Reads| {
+        let mut scanner = Scanner { text, reads, ..Scanner::default() };
+        scanner.list("").map(|()| scanner)
     };
-    scanner.list("")?;
-    let waits = scanner.has_output_in_background && !scanner.reads_background_id;
-    let Scanner { mut insertions, passes_on_a_pipe, .. } = scanner;
+    // A command's check depends on what the later ones read.
+    let Scanner { mut insertions, gap, reads, has_output_in_background, .. } =
+        scan(scan(Reads::default())?.reads)?;
+    let waits = has_output_in_background && !reads.background_id;
     insertions.sort_by_key(|(at, _)| *at);
     let (mut checked, mut copied) = (String::new(), 0);
     for (at, inserted) in insertions {
@@ -52,7 +51,7 @@ pub(crate) fn add_checks(text: &str) -> Result<Checked, Malformed> {
     }
     checked.push_str(text.get(copied..).ok_or(UNCLOSED)?);
     checked.extend(waits.then_some(WAIT));
-    Ok(Checked { text: checked, passes_on_a_pipe })
+    Ok(Checked { text: checked, gap })
 }
 
 /// Whether the command `words` gives a pipe to a further shell or to `eval`, where no check reaches it.
@@ -89,6 +88,16 @@ struct Document {
     strips_tabs: bool,
 }
 
+/// The shell's parameters that the text expands.
+#[derive(Clone, Copy, Default)]
+struct Reads {
+    /// A grep must then keep its status, even if errexit ends the command for it.
+    status: bool,
+    stage_statuses: bool,
+    /// A command in the background must then stay the process that `$!` names.
+    background_id: bool,
+}
+
 #[derive(Default)]
 struct Scanner<'a> {
     text: &'a str,
@@ -96,13 +105,10 @@ struct Scanner<'a> {
     depth: usize,
     is_in_backquotes: bool,
     documents: Vec<Document>,
-    /// A grep must then keep its status, even if errexit ends the command for it.
-    reads_statuses: bool,
-    /// A command in the background must then stay the process that `$!` names.
-    reads_background_id: bool,
+    reads: Reads,
     has_output_in_background: bool,
     insertions: Vec<(usize, &'static str)>,
-    passes_on_a_pipe: bool,
+    gap: Option<&'static str>,
 }
 
 impl<'a> Scanner<'a> {
@@ -181,6 +187,7 @@ impl<'a> Scanner<'a> {
         }
         self.compound()?;
         let is_compound = self.at > start;
+        let mut program_at = None;
         let (mut words, mut end) = (Vec::new(), self.at);
         loop {
             self.skip_blanks();
@@ -195,19 +202,28 @@ impl<'a> Scanner<'a> {
                 if word.is_empty() {
                     break;
                 }
-                words.push(unquoted(word));
+                if !words.is_empty() || !word.contains('=') {
+                    program_at.get_or_insert(self.at - word.len());
+                    words.push(unquoted(word));
+                }
             }
             end = self.at;
         }
         if end == start {
             return Err(if self.rest().is_empty() { UNCLOSED } else { "a bracket is not open" });
         }
-        let is_silent = self.text.get(start..end).is_some_and(|it| it.contains("/dev/null"));
-        self.has_output_in_background |= self.is_before("&") && !is_silent;
-        self.passes_on_a_pipe |= passes_on_a_pipe(&words);
-        if let Some([before, after]) = self.wrapper(&words) {
-            self.insertions.extend([(start, before), (end, after)]);
+        self.gap = self.gap.or(passes_on_a_pipe(&words).then_some(NESTED_PIPE));
+        let is_in_background = self.is_before("&");
+        let command = self.text.get(start..end).unwrap_or_default().replace("> ", ">");
+        let is_silent = [" >/dev/null", "&>/dev/null"].iter().any(|it| command.contains(it));
+        self.has_output_in_background |= is_in_background && !is_silent;
+        if is_in_background && self.reads.background_id {
+            return Ok(());
         }
+        let is_stage = is_in_background || self.is_before("|");
+        self.insertions
+            .extend(is_stage.then_some([(start, STAGE[0]), (end, STAGE[1])]).into_iter().flatten());
+        self.insertions.extend(program_at.zip(self.runner(&words, is_stage)));
         Ok(())
     }
 
@@ -218,22 +234,19 @@ impl<'a> Scanner<'a> {
             .is_some_and(|rest| !rest.starts_with(operator.as_bytes()))
     }
 
-    /// The check for the command `words`, which depends on the operator that follows it.
-    fn wrapper(&self, words: &[&str]) -> Option<Wrapper> {
-        let program = words.iter().find(|word| !word.contains('=') && file_name(word) != "env");
-        let program = program.copied().unwrap_or_default();
-        let is_piped = self.is_before("|");
-        let is_in_background = self.is_before("&");
-        if is_piped && is_python(program) {
-            Some(PYTHON_STAGE)
-        } else if is_piped || is_in_background && !self.reads_background_id {
-            Some(if is_grep(program) && !self.text.contains("PIPESTATUS") {
-                GREP_STAGE
-            } else {
-                STAGE
-            })
-        } else {
-            (is_grep(program) && !self.reads_statuses && !is_in_background).then_some(GREP)
+    /// The function that runs the command `words`, if some of its exit codes are no failures.
+    fn runner(&self, words: &[&str], is_stage: bool) -> Option<&'static str> {
+        let is_program = |word: &&&str| {
+            !LAUNCHERS.contains(&file_name(word))
+                && !word.contains('=')
+                && !word.starts_with(|first: char| first == '-' || first.is_ascii_digit())
+        };
+        let program = words.iter().find(is_program)?.trim_start_matches('\\');
+        let is_grep = is_grep(program) && !self.reads.stage_statuses;
+        match is_stage {
+            true if is_python(program) => Some("plumeria_python_stage "),
+            true => is_grep.then_some("plumeria_grep_stage "),
+            false => (is_grep && !self.reads.status).then_some("plumeria_grep "),
         }
     }
 
@@ -331,7 +344,8 @@ impl<'a> Scanner<'a> {
             };
             match self.rest() {
                 [b'<' | b'>', b'(', ..] => {
-                    self.has_output_in_background |= self.rest()[0] == b'>';
+                    self.gap =
+                        self.gap.or(self.rest().starts_with(b">").then_some(UNAWAITED_OUTPUT));
                     self.at += 2;
                     self.list(")")?;
                 }
@@ -350,6 +364,10 @@ impl<'a> Scanner<'a> {
 
     /// Reads a byte, a quoted text or an expansion.
     fn part(&mut self, is_in_double_quotes: bool) -> Result<(), Malformed> {
+        self.reads.status |= matches!(self.rest(), [b'$', b'?', ..] | [b'$', b'{', b'?', ..]);
+        self.reads.background_id |=
+            matches!(self.rest(), [b'$', b'!', ..] | [b'$', b'{', b'!', b'}', ..]);
+        self.reads.stage_statuses |= self.rest().starts_with(b"PIPESTATUS");
         if self.take("$(") {
             if self.rest().starts_with(b"(") { self.until(b')') } else { self.list(")") }
         } else if self.take("${") {

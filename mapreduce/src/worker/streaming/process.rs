@@ -142,14 +142,15 @@ impl ProgramRun<'_> {
             ended = process.wait() => ended,
             error = limits => return Err(error),
         };
+        if self.has_failed_stage().await {
+            self.check_script(None).await?;
+            return Err(self.failed("an error in one of its stages".to_owned()));
+        }
         if let Ok(Exit::Code(code @ 1..)) = ended {
             self.check_script(Some(code)).await?;
         }
         match ended {
             Ok(Exit::Code(_)) if !self.launch.exit_counts => Ok(()),
-            Ok(Exit::Code(0)) if self.has_failed_stage().await => {
-                Err(self.failed("a failed stage".to_owned()))
-            }
             Ok(Exit::Code(0)) => Ok(()),
             Ok(Exit::Code(1)) if self.launch.is_grep => Ok(()),
             Ok(exit) => Err(self.failed(exit.to_string())),
@@ -158,7 +159,9 @@ impl ProgramRun<'_> {
     }
 
     async fn has_failed_stage(&self) -> bool {
-        let Some(marker) = self.launch.failure_marker.clone() else { return false };
+        let Some(marker) = self.launch.failure_marker.clone().filter(|_| self.is_required) else {
+            return false;
+        };
         let disk = self.world.disk.clone();
         self.world.blocking(move || disk.exists(&marker)).await
     }

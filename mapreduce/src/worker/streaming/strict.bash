@@ -8,34 +8,42 @@ plumeria_marker=${plumeria_failure:?}
 if [[ ${plumeria_echo:-} && $(sh -c 'echo "\t"') == $'\t' ]]; then shopt -s xpg_echo; fi
 unset plumeria_strict plumeria_failure plumeria_echo
 
-# Fails the attempt, even from a subshell whose status nobody reads, unless $1 is success or SIGPIPE.
-# The worker finds the marker if the main shell has already ended.
-plumeria_stage() {
-    [[ $1 != 0 && $1 != 141 ]] || return 0
-    if [[ ! -e $plumeria_marker ]]; then
-        echo "$1" >"$plumeria_marker" || true
-        echo "a stage of the command failed with exit code $1" >&2
-    fi
-    kill -s USR1 "$$" 2>/dev/null || true
+# Fails the attempt, even from a subshell whose status nobody reads. A trap in the main shell could run while that
+# is starting a pipe, and would wait for it forever.
+plumeria_fail() {
+    echo "a stage of the command failed with exit code $1" >&2
+    : >"$plumeria_marker" || true
+    kill -s KILL "$$" 2>/dev/null || true
     exit "$1"
 }
-trap 'plumeria_status=$(<"$plumeria_marker"); exit "${plumeria_status:-1}"' USR1
-trap 'plumeria_status=$?; [[ $- != *e* || $BASHPID == "$$" ]] || plumeria_stage "$plumeria_status"' ERR
+# After SIGPIPE, errexit passes the status on to the check of the stage.
+trap 'plumeria_status=$?
+[[ $- != *e* || $BASHPID == "$$" || $plumeria_status == 141 ]] || plumeria_fail "$plumeria_status"' ERR
 
-# Takes the status of a grep in a stage that no condition can see.
-plumeria_grep_stage() { [[ $1 == 1 ]] || plumeria_stage "$1"; }
+# Only for a stage that has failed: the test writes a byte if the next stage still reads.
+plumeria_is_unread() { ! (trap '' PIPE; echo) 2>/dev/null; }
 
-# Returns the status $1 of any other grep to a condition. Elsewhere, it is a success that nothing has matched.
+# Checks the status $1 of a stage that no condition can see.
+plumeria_stage() { [[ $1 == 0 ]] || { [[ $1 == 141 ]] && plumeria_is_unread; } || plumeria_fail "$1"; }
+
+# Runs Python, which turns SIGPIPE into an error, as such a stage.
+plumeria_python_stage() {
+    local status=0
+    "$@" || status=$?
+    if [[ $status == 1 || $status == 120 ]] && plumeria_is_unread; then status=0; fi
+    return "$status"
+}
+
+# Runs a grep as such a stage.
+plumeria_grep_stage() { "$@" || { local status=$?; return $((status == 1 ? 0 : status)); }; }
+
+# Runs any other grep. It is a success that nothing has matched, unless a condition sees the status.
 plumeria_grep() {
-    [[ $1 == 1 && $- == *e* ]] || return "$1"
-    local -
+    local - status=0
+    "$@" || status=$?
+    [[ $status == 1 && $- == *e* ]] || return "$status"
     set +e
     # In a condition, bash ignores errexit.
     (trap - ERR; set -e; false; true)
     return $((!$?))
-}
-
-# Python turns SIGPIPE into an error. The write succeeds only if the next stage still reads, and the attempt then fails.
-plumeria_python_stage() {
-    if (($1 != 1 && $1 != 120)) || (trap '' PIPE; echo) 2>/dev/null; then plumeria_stage "$1"; fi
 }

@@ -68,7 +68,7 @@ pub(crate) fn input(files: &MemoryFiles) -> Counts {
         files.put(&format!("/in/large-{number}"), &content);
     }
     files.put("/in/.hidden", b"hidden hidden");
-    files.put("/in/_log/x", b"hidden");
+    files.put("/in/_temporary/x", b"hidden");
     files.put("/in/empty", b"");
     counts
 }

@@ -158,7 +158,7 @@ fn empty_file_gets_a_map() {
 #[test]
 fn all_line_endings_are_accepted() {
     let result = Sandbox::with("a\r\nb\nc\rd").ok(&[]);
-    assert_eq!(result.all(), "a\nb\nc\nd\n");
+    assert_eq!(result.all(), "a\nb\nc\rd\n");
 }
 
 #[test]

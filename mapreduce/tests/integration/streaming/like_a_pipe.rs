@@ -18,7 +18,7 @@ fn bash(sandbox: &Sandbox, script: &str) -> String {
 
 #[test]
 fn random_jobs_equal_their_pipes() {
-    const PARTS: [&str; 10] = ["a", "b", "B", "\u{e9}", " ", ",", "\t", "\n", "\n", "\n"];
+    const PARTS: [&str; 11] = ["a\ra", "a", "b", "B", "\u{e9}", " ", ",", "\t", "\n", "\n", "\n"];
     const NAMES: [&str; 5] = ["_a.py", "b", "c.csv", "d.gz", "e.txt"];
     const MAPPERS: [&str; 6] =
         ["cat", "grep b", "cat |grep -v a", "grep B|tr , '\\t'", "cut -f 2", "sh -c 'sed p | cat'"];
@@ -30,7 +30,7 @@ fn random_jobs_equal_their_pipes() {
         let sandbox = Sandbox::new();
         for name in &NAMES[below(NAMES.len())..] {
             let text: String = (0..below(40)).map(|_| PARTS[below(PARTS.len())]).collect();
-            sandbox.put(&format!("in/{}", name.trim_end_matches(".gz")), text);
+            sandbox.put(&format!("in/{}", name.trim_end_matches(".gz")), format!("a\n{text}"));
         }
         bash(&sandbox, "gzip in/d");
         let (mapper, reducer) = (MAPPERS[seed as usize % 6], REDUCERS[seed as usize / 6]);
@@ -73,7 +73,9 @@ fn checks_change_no_result() {
         "ls none 2>/dev/null || echo absent; (echo a | cat) |& cat & wait",
         "if (true) then { { cat | cat; } } fi | cat",
         "{ sleep 0.2; echo late; } | cat &",
-        "echo late | tee >(sleep 0.2; cat) >/dev/null",
+        "(sleep 0.2; echo late) 2>/dev/null & sed '$!d'; grep none; echo '$?'",
+        "timeout 5 grep none | wc -l; <none.txt true 2>/dev/null || command grep none; echo end",
+        "LC_ALL=C sort -r",
         "sleep 100 & kill $!; echo \u{e9} | \\\n tr a b",
         "sh -ec 'echo \"a\\tb\" $0 $1 | cat' zero first",
     ] {
@@ -89,6 +91,7 @@ fn no_stage_fails_unnoticed() {
     for form in [
         "FAIL | cat",
         "cat |FAIL",
+        "kill -PIPE $BASHPID | cat # FAIL",
         "FAIL | yes | head -n 1; echo later",
         "FAIL | cat && echo later; echo last",
         "if FAIL | cat; then echo later; fi",
@@ -107,7 +110,7 @@ fn no_stage_fails_unnoticed() {
         "bash -xc 'FAIL | cat'",
         "/bin/sh -o nounset -c 'FAIL | cat'",
     ] {
-        for failure in ["ls none", "grep a none", "/usr/bin/python3 none.py"] {
+        for failure in ["grep a <none", "grep a none", "/usr/bin/python3 none.py"] {
             let command = form.replace("FAIL", failure);
             let error = run(&command).1.expect_err(&command);
             assert!(error.contains("map 0 failed"), "{command}: {error}");
@@ -122,6 +125,7 @@ fn command_that_cannot_be_checked_is_refused() {
         ("cat | sh -c 'false | cat'", "pipefail"),
         ("xargs /bin/bash -ec \"a|b\"", "pipefail"),
         ("eval 'a | b'; c", "pipefail"),
+        ("tee >(cat)", "no shell waits"),
         ("cat | awk '{", "not closed"),
         ("if a; then b | c", "not closed"),
         ("cat )", "not open"),

@@ -1,6 +1,6 @@
 //! Lets small tables share a task, and one header.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use world::World;
@@ -23,7 +23,7 @@ use crate::{
 const MAX_CONCURRENT_READS: usize = 16;
 
 /// The files that may share a task.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
+#[derive(PartialEq, Eq)]
 enum Group {
     Text,
     /// The tables with this header.
@@ -32,7 +32,7 @@ enum Group {
     Alone(usize),
 }
 
-/// As [`plan::splits`], but a table shares a task only with those that have the same header.
+/// As [`plan::splits`], but a table shares a task only with its neighbours of the same header.
 pub(crate) async fn splits(
     (world, files): (&World, &Arc<dyn Files>),
     input: &[InputFile],
@@ -52,13 +52,11 @@ pub(crate) async fn splits(
     };
     let found: Vec<_> = (0..input.len()).map(&group).collect();
     let found: Vec<_> = stream::iter(found).buffered(MAX_CONCURRENT_READS).try_collect().await?;
-    let mut groups: BTreeMap<Group, Vec<&InputFile>> = BTreeMap::new();
-    for (group, file) in found.into_iter().zip(input) {
-        groups.entry(group).or_default().push(file);
-    }
+    let grouped = Vec::from_iter(found.into_iter().zip(input));
     let mut splits = Vec::new();
-    for (group, members) in groups {
-        for mut split in plan::splits(members, splitting) {
+    for members in grouped.chunk_by(|one, next| one.0 == next.0) {
+        let group = &members[0].0;
+        for mut split in plan::splits(members.iter().map(|(_, file)| *file), splitting) {
             for piece in split.pieces.iter_mut().skip(1) {
                 piece.skips_header = matches!(group, Group::Tables(_));
             }

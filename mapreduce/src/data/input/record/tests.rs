@@ -50,7 +50,7 @@ fn split(
     for bytes in file[from..end].chunks(chunk) {
         more = parser.feed(bytes, &mut emit).unwrap();
     }
-    let mut tail = TailScanner::new(record_format);
+    let mut tail = TailScanner::new(record_format, super::LoneCr::LineEnd);
     let mut enough = false;
     for bytes in file[end..].chunks(chunk) {
         if enough {
