@@ -133,7 +133,7 @@ def restore_from_snapshot(local: Path, remote: Path, cluster: Cluster) -> None:
 def word_count(local: Path, remote: Path, source: SourceTree, program: Path) -> None:
     """Runs a MapReduce job and compares its output with a count of the local files."""
     job_input = local / "tree" / JOB_INPUT
-    run(program, "mr", "run", "wordcount", job_input, local / "words", "--all-files")
+    run(program, "mr", "run", "wordcount", job_input, local / "words", "--all-files", "--raw")
     expected: Counter[bytes] = Counter()
     for file in (source.directory / JOB_INPUT).rglob("*"):
         if file.is_file():

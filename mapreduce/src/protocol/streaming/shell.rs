@@ -40,9 +40,8 @@ pub(crate) fn add_checks(text: &str) -> Result<Checked, Malformed> {
         scanner.list("").map(|()| scanner)
     };
     // A command's check depends on what the later ones read.
-    let Scanner { mut insertions, gap, reads, has_output_in_background, .. } =
+    let Scanner { mut insertions, gap, has_output_in_background, .. } =
         scan(scan(Reads::default())?.reads)?;
-    let waits = has_output_in_background && !reads.background_id;
     insertions.sort_by_key(|(at, _)| *at);
     let (mut checked, mut copied) = (String::new(), 0);
     for (at, inserted) in insertions {
@@ -50,7 +49,7 @@ pub(crate) fn add_checks(text: &str) -> Result<Checked, Malformed> {
         copied = at;
     }
     checked.push_str(text.get(copied..).ok_or(UNCLOSED)?);
-    checked.extend(waits.then_some(WAIT));
+    checked.extend(has_output_in_background.then_some(WAIT));
     Ok(Checked { text: checked, gap })
 }
 
@@ -186,7 +185,7 @@ impl<'a> Scanner<'a> {
             return self.word().map(drop);
         }
         self.compound()?;
-        let is_compound = self.at > start;
+        let after_compound = self.at;
         let mut program_at = None;
         let (mut words, mut end) = (Vec::new(), self.at);
         loop {
@@ -197,7 +196,8 @@ impl<'a> Scanner<'a> {
             }
             if !self.redirection()? {
                 // After a compound command, only the number of a descriptor belongs to it.
-                let is_over = is_compound && !self.rest().first().is_some_and(u8::is_ascii_digit);
+                let is_over =
+                    after_compound > start && !self.rest().first().is_some_and(u8::is_ascii_digit);
                 let word = if is_over { "" } else { self.word()? };
                 if word.is_empty() {
                     break;
@@ -214,7 +214,7 @@ impl<'a> Scanner<'a> {
         }
         self.gap = self.gap.or(passes_on_a_pipe(&words).then_some(NESTED_PIPE));
         let is_in_background = self.is_before("&");
-        let command = self.text.get(start..end).unwrap_or_default().replace("> ", ">");
+        let command = self.text.get(after_compound..end).unwrap_or_default().replace("> ", ">");
         let is_silent = [" >/dev/null", "&>/dev/null"].iter().any(|it| command.contains(it));
         self.has_output_in_background |= is_in_background && !is_silent;
         if is_in_background && self.reads.background_id {

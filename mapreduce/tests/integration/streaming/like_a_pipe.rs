@@ -75,6 +75,7 @@ fn checks_change_no_result() {
         "{ sleep 0.2; echo late; } | cat &",
         "(sleep 0.2; echo late) 2>/dev/null & sed '$!d'; grep none; echo '$?'",
         "timeout 5 grep none | wc -l; <none.txt true 2>/dev/null || command grep none; echo end",
+        "(sleep 0.2; echo late; echo >/dev/null) & pid=$!",
         "LC_ALL=C sort -r",
         "sleep 100 & kill $!; echo \u{e9} | \\\n tr a b",
         "sh -ec 'echo \"a\\tb\" $0 $1 | cat' zero first",
