@@ -147,7 +147,8 @@ fn bzip2_split(input: &[u8]) -> Option<()> {
 }
 
 fn csv(input: &[u8]) -> Option<()> {
-    let (mut bounds, mut rows) = (Bounds::new(input.len() as u64, 4, None), Rows::new(1));
+    let mut bounds = Bounds::new(input.len() as u64, 4, None);
+    let mut rows = Rows::new(1);
     let mut emit = |line: ParsedRecord<'_>| {
         bounds.add(line);
         rows.next(line.bytes);

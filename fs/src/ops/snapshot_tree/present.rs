@@ -124,7 +124,8 @@ impl Fs {
         top: InodeNo,
     ) -> Result<Option<Vec<Named>>, Error> {
         let read = |tx: &mut Tx<'_>| {
-            let (mut path, mut ino) = (Vec::new(), file);
+            let mut path = Vec::new();
+            let mut ino = file;
             while path.len() < MAX_DEPTH {
                 let found = Named::read(tx, ino).ok()??;
                 let above = if found.is_directory() { found.parent } else { directory };

@@ -68,7 +68,8 @@ impl JobDriver {
 
     /// Fails unless the maps have read one state of the input.
     async fn verify_input(&self, files: &Arc<dyn Files>) -> Result<(), Error> {
-        let (read, success) = (&self.machine.ranges_read, output::success(&self.spec.output));
+        let read = &self.machine.ranges_read;
+        let success = output::success(&self.spec.output);
         let failed = |error| Error::files(format!("checking {success}"), error);
         // An earlier coordinator may have finished the job, after which its input may change.
         if read.may_have_changed() && files.stat(&success).await.map_err(failed)?.is_none() {

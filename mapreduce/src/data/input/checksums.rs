@@ -87,8 +87,8 @@ async fn verify(files: &Arc<dyn Files>, piece: &Piece, range: &RangeRead) -> Res
     if !version::may_have_changed(files, piece).await? {
         return Ok(());
     }
-    let (mut digest, end) =
-        (Box::new(Digest::new(ALGORITHM)), range.offset.saturating_add(range.length));
+    let mut digest = Box::new(Digest::new(ALGORITHM));
+    let end = range.offset.saturating_add(range.length);
     for offset in (range.offset..end).step_by(READ_BYTES as usize) {
         let parts: Vec<Bytes> =
             version::read_exact(files, piece, offset, READ_BYTES.min(end - offset)).await?.parts;

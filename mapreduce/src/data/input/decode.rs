@@ -6,8 +6,8 @@ use std::io::{self, BufRead, BufReader, Cursor, Read};
 use bytes::{Buf as _, Bytes};
 
 use super::{
-    detect::{Content, HEAD_BYTES, detect},
-    record::RecordFormat,
+    detect::{Content, detect},
+    record::{HEAD_BYTES, RecordFormat},
     utf16::Utf16Reader,
 };
 use crate::{

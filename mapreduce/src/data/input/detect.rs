@@ -9,11 +9,9 @@ use encoding_rs::{Encoding, UTF_16BE, UTF_16LE};
 use lz4_flex::block::DecompressError;
 use memchr::memmem;
 
-use super::record::RecordFormat;
+use super::record::{HEAD_BYTES, RecordFormat};
 use crate::data::codec::{Codec, lz4};
 
-/// The number of bytes that [`detect`] examines.
-pub(crate) const HEAD_BYTES: usize = 4096;
 /// A lower bound on the uncompressed size of a Hadoop chunk that is not the last of its block.
 const MIN_FULL_CHUNK_BYTES: usize = 32 << 10;
 /// The most bytes that are decompressed to recognize a zlib stream.

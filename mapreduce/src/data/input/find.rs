@@ -116,7 +116,8 @@ struct Search<'a> {
 impl Search<'_> {
     fn report_hidden_names(&self) {
         if !self.hidden.is_empty() {
-            let (count, names) = (self.hidden.len(), list(&self.hidden));
+            let count = self.hidden.len();
+            let names = list(&self.hidden);
             tracing::warn!(
                 "skipped {count} hidden name(s): {names}; to read such files, list them as inputs or \
                  use --all-files"

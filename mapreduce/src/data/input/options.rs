@@ -5,9 +5,9 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 use super::{
-    detect::{Content, HEAD_BYTES, detect},
+    detect::{Content, detect},
     limit::RecordLimit,
-    record::{LoneCr, RecordFormat, RecordParser},
+    record::{HEAD_BYTES, LoneCr, RecordFormat, RecordParser},
 };
 use crate::{data::codec::Codec, error::Error, proto::Piece};
 

@@ -8,9 +8,9 @@ use world::World;
 
 use super::{
     decode::{DecodeError, Decoded, unsupported},
-    detect::{Content, HEAD_BYTES},
+    detect::Content,
     options::ReadOptions,
-    record::{LoneCr, RecordFormat, has_cr_lines},
+    record::{HEAD_BYTES, LoneCr, RecordFormat, has_cr_lines},
     version::{InputFile, read_exact},
 };
 use crate::{

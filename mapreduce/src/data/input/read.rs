@@ -19,9 +19,9 @@ use super::{
     bzip2::Blocks,
     checksums::Recorder,
     decode::{self, Decoded},
-    detect::{Content, HEAD_BYTES},
+    detect::Content,
     options::{ReadOptions, is_whole_file},
-    record::{RecordFormat, RecordParser, TailScanner},
+    record::{HEAD_BYTES, RecordFormat, RecordParser, TailScanner},
     version::{Read, read_checked, read_exact, total_length},
 };
 use crate::{

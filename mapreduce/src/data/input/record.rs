@@ -8,9 +8,11 @@
 use memchr::{memchr, memchr2, memmem::Finder};
 use serde::{Deserialize, Serialize};
 
-use super::{detect::HEAD_BYTES, limit::RecordLimit};
+use super::limit::RecordLimit;
 use crate::error::Error;
 
+/// The number of bytes at the start of a file that decide its format and its line ends.
+pub(crate) const HEAD_BYTES: usize = 4096;
 /// The UTF-8 byte order mark, which Hadoop skips at the start of a file.
 const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
 

@@ -29,7 +29,8 @@ pub(crate) fn needs_shell(command: &str) -> bool {
     if command.trim_start().split_once('=').is_some_and(|(name, _)| is_name(name)) {
         return true;
     }
-    let (mut quote, mut previous) = (None, ' ');
+    let mut quote = None;
+    let mut previous = ' ';
     command.trim().chars().any(|character| {
         let is_escaped = std::mem::replace(&mut previous, character) == '\\';
         match character {

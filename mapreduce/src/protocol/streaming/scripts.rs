@@ -26,7 +26,8 @@ pub(crate) fn is_python(program: &str) -> bool {
 /// The position of TEXT in a command such as `sh -c TEXT` or `bash -o nounset -xc TEXT`.
 pub(crate) fn shell_text_position(command: &CommandLine) -> Option<usize> {
     command.first().filter(|program| is_shell(program))?;
-    let (mut at, mut has_text) = (1, false);
+    let mut at = 1;
+    let mut has_text = false;
     while let Some(letters) = command.get(at)?.strip_prefix(['-', '+']) {
         let is_short = !letters.starts_with('-');
         has_text |= is_short && letters.contains('c');

@@ -43,7 +43,8 @@ pub(crate) fn add_checks(text: &str) -> Result<Checked, Malformed> {
     let Scanner { mut insertions, gap, has_output_in_background, .. } =
         scan(scan(Reads::default())?.reads)?;
     insertions.sort_by_key(|(at, _)| *at);
-    let (mut checked, mut copied) = (String::new(), 0);
+    let mut checked = String::new();
+    let mut copied = 0;
     for (at, inserted) in insertions {
         checked.extend([text.get(copied..at).ok_or(UNCLOSED)?, inserted]);
         copied = at;
@@ -187,7 +188,8 @@ impl<'a> Scanner<'a> {
         self.compound()?;
         let after_compound = self.at;
         let mut program_at = None;
-        let (mut words, mut end) = (Vec::new(), self.at);
+        let mut words = Vec::new();
+        let mut end = self.at;
         loop {
             self.skip_blanks();
             if self.take("(") {
@@ -311,7 +313,8 @@ impl<'a> Scanner<'a> {
         let target = self.word()?;
         if matches!(operator, "<<" | "<<-") {
             let delimiter = target.replace(['\'', '"', '\\'], "");
-            let (is_quoted, strips_tabs) = (delimiter != target, operator == "<<-");
+            let is_quoted = delimiter != target;
+            let strips_tabs = operator == "<<-";
             self.documents.push(Document { delimiter, is_quoted, strips_tabs });
         }
         Ok(true)

@@ -33,7 +33,8 @@ fn random_jobs_equal_their_pipes() {
             sandbox.put(&format!("in/{}", name.trim_end_matches(".gz")), format!("a\n{text}"));
         }
         bash(&sandbox, "gzip in/d");
-        let (mapper, reducer) = (MAPPERS[seed as usize % 6], REDUCERS[seed as usize / 6]);
+        let mapper = MAPPERS[seed as usize % 6];
+        let reducer = REDUCERS[seed as usize / 6];
         let sort = "sort -s -t $'\\t' -k 1,1";
         let rest = match reducer {
             "NONE" => "cat".to_owned(),

@@ -57,7 +57,9 @@ fn has_second_heading(rows: &[Vec<Field>], column: usize) -> bool {
 /// The first whole records of `sample`.
 fn records(mut sample: &[u8], delimiter: u8) -> Vec<Vec<Field>> {
     let mut parser = ReaderBuilder::new().delimiter(delimiter).build();
-    let (mut records, mut record, mut text) = (Vec::new(), Vec::new(), vec![0; sample.len()]);
+    let mut records = Vec::new();
+    let mut record = Vec::new();
+    let mut text = vec![0; sample.len()];
     while !sample.is_empty() && records.len() < MAX_RECORDS {
         let (result, read, written) = parser.read_field(sample, &mut text);
         let ReadFieldResult::Field { record_end } = result else { break };

@@ -34,7 +34,8 @@ fn inputs_with_header(
     let (header_length, ranges) = bounds.finish();
     let (mut inputs, mut count) = (Vec::new(), 0);
     for range in ranges {
-        let (mut rows, mut input) = (Rows::new(records.unwrap_or(1)), Vec::new());
+        let mut rows = Rows::new(records.unwrap_or(1));
+        let mut input = Vec::new();
         let header = 0..header_length.min(range.start);
         for part in [header, range] {
             lines(&file[part.start as usize..part.end as usize], part.start, chunk, |line| {
