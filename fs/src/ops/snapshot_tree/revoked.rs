@@ -116,7 +116,7 @@ impl Check<'_> {
                 Some(now) => keeps(now)?,
                 None if is_own || !self.snapshot.snapshots.is_automatic() => {}
                 None => {
-                    require(nearest.as_ref().is_some_and(|it| it.rights.allow_removal(self.user)))?
+                    require(nearest.as_ref().is_some_and(|it| it.rights.allow_removal(self.user)))?;
                 }
             }
             nearest = above.clone().or(nearest);

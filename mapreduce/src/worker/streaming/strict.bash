@@ -4,6 +4,7 @@
 set -o errexit -o errtrace
 shopt -s inherit_errexit
 plumeria_marker=${plumeria_failure:?}
+plumeria_status=0
 # The text was written for this machine's sh, whose echo may expand backslashes.
 if [[ ${plumeria_echo:-} && $(sh -c 'echo "\t"') == $'\t' ]]; then shopt -s xpg_echo; fi
 unset plumeria_strict plumeria_failure plumeria_echo
